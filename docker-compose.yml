@@ -15,6 +15,7 @@ x-node: &node
   tmpfs: [ "/tmp:size=16m" ]
   cap_drop: [ ALL ]
   security_opt: [ "no-new-privileges:true" ]
+  # A node sizes itself by this limit (docs/limits.md).
   mem_limit: 1g
   pids_limit: 1024
   logging: &logging
@@ -41,9 +42,6 @@ x-node-environment: &node-environment
   # safe here, because the ports are local and the data is for tests. Do not set it on a node with
   # important data: docs/faults.md.
   BITACORA_ENABLE_FAULTS: "true"
-  # With these, a node needs at most 768 MiB (docs/configuration.md).
-  BITACORA_STATE_MAX_BYTES: "402653184"
-  BITACORA_CHANGES_MAX_BYTES: "134217728"
   OTEL_SERVICE_NAME: bitacora
   OTEL_EXPORTER_OTLP_ENDPOINT: http://jaeger:4318
   OTEL_EXPORTER_OTLP_PROTOCOL: http/protobuf

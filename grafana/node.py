@@ -36,6 +36,7 @@ def build():
     log(dashboard)
     state(dashboard)
     requests(dashboard)
+    admission(dashboard)
     process(dashboard)
     return dashboard
 
@@ -402,23 +403,58 @@ def requests(dashboard):
         empty="no reads in this range",
     )
     dashboard.graph(
-        "Pending proposal bytes",
-        "Size of the writes that are proposed but not decided yet.",
-        [Query(f"bitacora_proposals_pending_bytes{{{NODE}}}", "{{instance}}")],
-        "bytes",
-        w=12,
-        h=7,
-        soft_max=1024,
-    )
-    dashboard.graph(
         "Write throughput",
         "Bytes per second of successful writes, counted on the leader.",
         [Query(f"{rate('bitacora_write_bytes_total', NODE, 'instance')} > 0", "{{instance}}")],
         "Bps",
-        w=12,
+        w=24,
         h=7,
         soft_max=1024,
         empty="no writes in this range",
+    )
+
+
+def admission(dashboard):
+    dashboard.row("Admission control")
+    for title, metric, limit, description in (
+        (
+            "Memory for requests",
+            "bitacora_admission_memory_bytes",
+            "bitacora_admission_memory_max_bytes",
+            "Fraction of the memory for connections and requests in use. From 75 %, the largest "
+            "tenant gets no new watches, and from 87.5 % no new reads and writes.",
+        ),
+        (
+            "Sockets",
+            "bitacora_admission_sockets",
+            "bitacora_admission_sockets_max",
+            "Fraction of the sockets for clients in use. From 87.5 %, the node closes connections of "
+            "the tenant that has the most.",
+        ),
+    ):
+        dashboard.graph(
+            title,
+            description,
+            [Query(f"{metric}{{{NODE}}} / {limit}{{{NODE}}}", "{{instance}}")],
+            "percentunit",
+            w=8,
+            low=0,
+            high=1,
+            line_at=steps("green", (0.875, "red")),
+        )
+    dashboard.graph(
+        "Tenants over their share",
+        "Requests that were refused or delayed, and connections that were closed, by tenant and scarce "
+        "resource. To stop a tenant, revoke its token.",
+        [
+            Query(
+                f"{rate('bitacora_admission_shed_total', NODE, 'tenant, resource')} > 0",
+                "{{tenant}} {{resource}}",
+            )
+        ],
+        PER_SECOND,
+        w=8,
+        empty="nothing was scarce in this range",
     )
 
 

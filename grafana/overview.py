@@ -424,8 +424,7 @@ def writes(dashboard):
     )
     dashboard.graph(
         "Writes in flight",
-        "Writes on each node that are proposed but not decided yet. Above the limit proposals_max, the node "
-        "refuses new writes.",
+        "Writes on each node that wait for admission, for the leader or for a majority.",
         [Query(f"bitacora_proposals_pending{{{NODE}}}", "{{instance}}")],
         "none",
         w=6,

@@ -13,6 +13,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bitacora_admission::{Admission, Capacity};
 use bitacora_config::{Bootstrap, Config};
 use bitacora_consensus::identity::Identity;
 use bitacora_consensus::leadership::transfer::TransferError;
@@ -50,8 +51,8 @@ use crate::store::Store;
 pub const LOG_DIR: &str = "log";
 /// Lock file of the process that uses the data directory.
 pub const LOCK_FILE: &str = "lock";
-/// Default of `state_max_bytes` on a machine with much memory.
-const STATE_MAX_BYTES: u64 = 8 << 30;
+/// Open files that are not sockets of clients: the log, snapshots, connections to other nodes.
+const RESERVED_FILES: u64 = 256;
 /// A disk that has lost or corrupted a node's data so often is not used any more. Otherwise the old
 /// data would fill it.
 const QUARANTINES_MAX: usize = 3;
@@ -69,27 +70,15 @@ pub async fn run(
     run_with_environment(config, os, Arc::new(SystemEnvironment), telemetry, stop).await
 }
 
-/// Adapts limits to the memory of this machine. With larger ones, the system would kill the node
-/// before clients get a 507.
-fn fit_limits_to_memory(memory: u64, config: &mut Config) {
-    let (state, changes) = (&mut config.limits.state_max_bytes, &mut config.log.changes_max_bytes);
-    if *state == 0 {
-        // Equal machines differ by some pages, and must have equal limits.
-        *state = STATE_MAX_BYTES.min(1 << (memory / 10 * 3).max(1).ilog2());
-    }
-    *changes = (*changes).min(memory / 8);
-}
-
 /// Like [`run`], with a custom network and log driver.
 pub async fn run_with_environment(
-    mut config: Config,
+    config: Config,
     os: Os,
     environment: Arc<dyn Environment>,
     telemetry: Telemetry,
     stop: impl Future<Output = ()> + Send,
 ) -> Result<(), NodeError> {
     let mut stop = std::pin::pin!(stop);
-    fit_limits_to_memory(process::memory_limit_bytes().unwrap_or(u64::MAX), &mut config);
     telemetry.metrics.state.max.set(config.limits.state_max_bytes);
     loop {
         let node = Node::new(config.clone(), os.clone(), environment.clone(), telemetry.clone());
@@ -155,6 +144,7 @@ struct Node {
     metrics: Arc<Metrics>,
     traces: Traces,
     tasks: Tasks,
+    admission: Admission,
     me: NodeInfo,
     instance: InstanceId,
     health: DiskHealth,
@@ -186,9 +176,14 @@ impl Node {
         }
         let Telemetry { metrics, traces } = telemetry;
         let faults = || Faults::new(os.clock.clone(), os.random.clone());
+        // An eighth of the files is for idle connections to other nodes.
+        let sockets = (process::open_files_limit() / 8 * 7).saturating_sub(RESERVED_FILES).max(8);
+        let capacity = Capacity { memory_bytes: config.limits.requests_max_bytes, sockets };
+        let tasks = Tasks::new();
         Self {
+            admission: Admission::new(capacity, metrics.clone(), tasks.clone()),
             faults: config.enable_faults.then(faults),
-            tasks: Tasks::new(),
+            tasks,
             me: NodeInfo::new(config.node.name.clone()),
             instance: InstanceId::new(os.random.next_u64()),
             health: DiskHealth::default(),
@@ -270,7 +265,7 @@ impl Node {
             self.bootstrap_routes(&bootstrapper, known.is_some(), auth_policy.clone());
         let (routes, serving) = watch::channel(bootstrap_routes);
         let peer_disconnects =
-            self.serve((listener, etcd_listener), serving, threads, auth_policy.keyring().cloned());
+            self.serve((listener, etcd_listener), serving, threads, &auth_policy);
         let has_identity = known.is_some();
         let identity = match known {
             Some(known) => known,
@@ -315,7 +310,8 @@ impl Node {
     /// Creates the store, and starts its background tasks.
     fn start_store(&self, consensus: &Consensus) -> Store {
         let (os, limits) = (self.os.clone(), &self.config.limits);
-        let store = Store::new(consensus.clone(), os, limits, self.metrics.clone());
+        let store =
+            Store::new(consensus.clone(), os, limits, self.metrics.clone(), self.tasks.clone());
         store.spawn_lease_expiry_task(&self.tasks);
         store.spawn_token_expiry_task(&self.tasks);
         store.spawn_backup_task(&self.config.backups, &self.tasks);
@@ -421,7 +417,7 @@ impl Node {
         (listener, etcd_listener): (Listener, Option<Listener>),
         routes: watch::Receiver<Routes>,
         threads: Threads,
-        keyring: Option<Keyring>,
+        auth_policy: &AuthPolicy,
     ) -> watch::Receiver<u64> {
         let mut listeners = match listener {
             Listener::Socket(listener) => vec![listener],
@@ -434,12 +430,12 @@ impl Node {
         sampler::start(&self.tasks, &self.os, data_dir, &self.metrics, threads.for_clients());
         let server = Server::new(
             routes,
-            self.config.limits.clone(),
+            (self.config.limits.clone(), self.admission.clone()),
             self.os.clock.clone(),
             self.metrics.clone(),
             self.tasks.with_panics_isolated(),
         );
-        let server = server.with_threads_and_tls(threads, keyring);
+        let server = server.with_threads_and_auth(threads, auth_policy);
         let (peer_disconnects, stop) = (server.peer_disconnects(), self.tasks.stop_token());
         self.tasks.spawn("http-accept", OnError::StopNode, server.run(listeners, stop));
         peer_disconnects
@@ -471,6 +467,7 @@ impl Node {
         let forwarder = self.environment.forwarder(auth_policy.keyring());
         Routes::new(App::new(api::AppParts {
             store,
+            admission: self.admission.clone(),
             inbox,
             auth: auth_policy,
             proxy: Proxy::new(forwarder, LinkFaults::new(self.faults.clone())),
@@ -524,36 +521,5 @@ impl RunningNode {
             tracing::error!(event = "log_close_failed", %error, "the log did not close cleanly");
         }
         tracing::info!(event = "stopped", "the node has stopped");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use bitacora_config::{JoinAs, NodeConfig};
-
-    use super::*;
-
-    #[test]
-    fn limits_fit_into_the_memory_and_equal_machines_have_equal_ones() {
-        let limits = |memory, state_max_bytes| {
-            let mut config = Config::new(NodeConfig {
-                name: "n1".parse().unwrap(),
-                listen: ([127, 0, 0, 1], 5000).into(),
-                advertise: "http://localhost:5000".parse().unwrap(),
-                is_advertised: false,
-                advertise_client: None,
-                data_dir: "/data".into(),
-                bootstrap: Bootstrap::SingleNode,
-                join_as: JoinAs::Voter,
-            });
-            config.limits.state_max_bytes = state_max_bytes;
-            fit_limits_to_memory(memory, &mut config);
-            (config.limits.state_max_bytes >> 20, config.log.changes_max_bytes >> 20)
-        };
-        assert_eq!(limits(512 << 20, 0), (128, 64));
-        assert_eq!(limits(8_000 << 20, 0), (2048, 256));
-        assert_eq!(limits(7_990 << 20, 0), (2048, 256));
-        assert_eq!(limits(u64::MAX, 0), (8192, 256));
-        assert_eq!(limits(512 << 20, 300 << 20), (300, 64));
     }
 }

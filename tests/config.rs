@@ -112,14 +112,14 @@ fn flag_and_variable_names_derive_from_the_option_name() {
 
 #[test]
 fn flags_override_the_environment_which_overrides_the_file() {
-    with_config_file("log_level = \"error\"\nproposals_max = 7\nconnections_max = 9", |args| {
-        let variables = owned(&[("BITACORA_LOG_LEVEL", "debug"), ("BITACORA_PROPOSALS_MAX", "8")]);
+    with_config_file("log_level = \"error\"\nbackups_kept = 7\nhttp_threads = 9", |args| {
+        let variables = owned(&[("BITACORA_LOG_LEVEL", "debug"), ("BITACORA_BACKUPS_KEPT", "8")]);
         let mut args = args.clone();
         args.update_from_arg_matches(&matches("--log-level trace")).unwrap();
         let config = load(&args, variables).unwrap();
         assert_eq!(config.telemetry.log_level, "trace");
-        assert_eq!(config.limits.proposals_max, 8);
-        assert_eq!(config.limits.connections_max, 9);
+        assert_eq!(config.backups.kept, 8);
+        assert_eq!(config.http_threads, 9);
     });
     let config = load(&parse_flags("--log-format text --request-timeout-ms 250"), []).unwrap();
     assert_eq!(config.telemetry.log_format, LogFormat::Text);
@@ -181,9 +181,8 @@ fn all_violations_are_reported_at_once_with_their_sources() {
         ("BITACORA_LISTEN", "127.0.0.1:0"),
         ("BITACORA_HEARTBEAT_INTERVAL_MS", "250"),
         ("BITACORA_ELECTION_TIMEOUT_MAX_MS", "100"),
-        ("BITACORA_PROPOSALS_MAX_BYTES", "1048576"),
-        ("BITACORA_STATE_MAX_BYTES", "1048575"),
-        ("BITACORA_CONNECTIONS_MAX", "0"),
+        ("BITACORA_MEMORY_MAX_BYTES", "67108863"),
+        ("BITACORA_BACKUPS_KEPT", "0"),
         ("BITACORA_LOG_LEVEL", "loud"),
         ("BITACORA_LOG_FORMAT", "xml"),
         ("BITACORA_DATA_DIR", ""),
@@ -192,16 +191,15 @@ fn all_violations_are_reported_at_once_with_their_sources() {
         "BITACORA_LISTEN: expected an address and a port from 1 to 65535",
         "BITACORA_HEARTBEAT_INTERVAL_MS and election_timeout_min_ms (default): expected",
         "environment BITACORA_ELECTION_TIMEOUT_MAX_MS: expected the minimum",
-        "BITACORA_PROPOSALS_MAX_BYTES and body_max_bytes (default): expected at least",
-        "BITACORA_STATE_MAX_BYTES: expected 0 or at least 1048576, found 1048575",
-        "a whole number of connections from 1 to 1000000, found \"0\"",
+        "BITACORA_MEMORY_MAX_BYTES: expected 0 or at least 67108864, found 67108863",
+        "a whole number of backups from 1 to 1000000, found \"0\"",
         "BITACORA_LOG_LEVEL: expected error, warn",
         "BITACORA_LOG_FORMAT: expected auto, json or text",
         "BITACORA_DATA_DIR: expected the path",
     ] {
         assert!(error.contains(expected), "{expected}\nis not in\n{error}");
     }
-    assert_eq!(error.lines().count(), 10, "{error}");
+    assert_eq!(error.lines().count(), 9, "{error}");
 }
 
 #[test]
@@ -210,10 +208,10 @@ fn a_broken_file_is_reported_with_its_line() {
         let error = load(args, []).unwrap_err().to_string();
         assert!(error.contains("bitacora.toml line 2: "), "{error}");
     });
-    with_config_file("log_level = 3\nproposals_max = \"3\"\nlisten = \"[::1]:5003\"", |args| {
+    with_config_file("log_level = 3\nbackups_kept = \"3\"\nlisten = \"[::1]:5003\"", |args| {
         let error = load(args, []).unwrap_err().to_string();
         assert!(error.contains("expected a quoted string (LEVEL), found integer"), "{error}");
-        assert!(error.contains("expected a whole number of writes, found string"), "{error}");
+        assert!(error.contains("expected a whole number of backups, found string"), "{error}");
     });
     let missing = load(&parse_flags("--config /nonexistent/x.toml"), []).unwrap_err().to_string();
     assert!(missing.contains("file /nonexistent/x.toml: expected a readable"), "{missing}");

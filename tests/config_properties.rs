@@ -69,7 +69,7 @@ fn config_toml(config: &Config) -> String {
     file
 }
 
-fn numeric_options(config: &Config) -> [(&'static str, u128); 22] {
+fn numeric_options(config: &Config) -> [(&'static str, u128); 17] {
     let (timing, log, limits) = (&config.timing, &config.log, &config.limits);
     [
         ("heartbeat_interval_ms", timing.heartbeat_interval.as_millis()),
@@ -77,18 +77,13 @@ fn numeric_options(config: &Config) -> [(&'static str, u128); 22] {
         ("election_timeout_max_ms", timing.election_timeout_max.as_millis()),
         ("slow_disk_handover_ms", timing.slow_disk_threshold.as_millis()),
         ("segment_size_bytes", log.segment_size_bytes.into()),
-        ("log_cache_bytes", log.cache_bytes.into()),
         ("snapshot_entries", log.snapshot_entries.into()),
         ("snapshot_log_bytes", log.snapshot_log_bytes.into()),
         ("log_keep_entries", log.keep_entries.into()),
         ("disk_reserve_bytes", log.disk_reserve_bytes.into()),
-        ("changes_max_bytes", log.changes_max_bytes.into()),
         ("body_max_bytes", limits.body_max_bytes.into()),
-        ("state_max_bytes", limits.state_max_bytes.into()),
-        ("connections_max", limits.connections_max.into()),
-        ("proposals_max", limits.proposals_max.into()),
+        ("memory_max_bytes", limits.memory_max_bytes.into()),
         ("http_threads", config.http_threads.into()),
-        ("proposals_max_bytes", limits.proposals_max_bytes.into()),
         ("backup_interval_ms", config.backups.interval.as_millis()),
         ("backups_kept", config.backups.kept.into()),
         ("header_timeout_ms", limits.header_timeout.as_millis()),

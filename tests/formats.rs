@@ -231,8 +231,8 @@ fn snapshots_match_the_golden_files() {
 
 #[test]
 fn the_state_hash_does_not_change() {
-    assert_eq!(State::new().current().hash().to_string(), "88dfaa6c844acf1e318bebfe2acff36c");
-    assert_eq!(golden_state().current().hash().to_string(), "34741a8144c98560d9c9fec497aacf4c");
+    assert_eq!(State::new().current().hash().to_string(), "12f7c83dcecb5b366389a4f3553818ba");
+    assert_eq!(golden_state().current().hash().to_string(), "9670d85d5de018f9893d8a928d7889f9");
 }
 
 #[test]
@@ -243,14 +243,14 @@ fn decode_errors_identify_the_invalid_field() {
         change(&mut bytes);
         decode_proposal(&bytes).unwrap_err()
     };
-    assert_eq!(decode(&|bytes| bytes[0] = 6), UnsupportedFormat::TooOld.into());
+    assert_eq!(decode(&|bytes| bytes[0] = 7), UnsupportedFormat::TooOld.into());
     assert_eq!(decode(&|bytes| bytes[1] = 13), DecodeError::UnknownKind(13));
     assert_eq!(decode(&|bytes| bytes[17] = 4), DecodeError::UnknownPrecondition(4));
     assert_eq!(decode(&|bytes| bytes.push(0)), DecodeError::TrailingBytes(1));
-    let newer = decode(&|bytes| bytes[0] = 8).to_string();
+    let newer = decode(&|bytes| bytes[0] = 9).to_string();
     assert_eq!(
         newer,
-        "the log has format 8, but this release reads only formats up to 7. Use a newer release"
+        "the log has format 9, but this release reads only formats up to 8. Use a newer release"
     );
 }
 

@@ -25,7 +25,7 @@ class Threaded(Bitacora):
 
     def __init__(self, command, directory, threads):
         super().__init__(command, directory)
-        self.options = (*Bitacora.options, "--http-threads", str(threads))
+        self.options = ("--http-threads", str(threads))
 
 
 def measure(start_turn, rounds):

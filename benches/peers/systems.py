@@ -170,8 +170,7 @@ class System:
 class Bitacora(System):
     name = "bitacora"
     ports_per_node = 1
-    # With 1024 clients, the default limit of 1024 connections would leave none for other requests.
-    options = ("--connections-max", "4096")
+    options = ()
 
     def spawn(self, node):
         (binary,) = self.command

@@ -15,8 +15,6 @@ CLIENTS = 64
 VALUE_SIZE = 256
 WARM_UP_S = 1
 IDLE_S = 2
-# Connections in addition to the measured ones: of clients, other nodes and requests for metrics.
-OTHER_CONNECTIONS = 1024
 MIB = 1 << 20
 # Only for the estimated duration.
 START_S, FILLED_PER_S = 2, 100_000
@@ -190,11 +188,7 @@ class IdleConnections(Part):
 
     def run(self):
         # By default, a node closes new connections that send nothing for 10 s.
-        self.on_new_nodes(
-            self.measure,
-            connections_max=self.options.connections + OTHER_CONNECTIONS,
-            header_timeout_ms=3_600_000,
-        )
+        self.on_new_nodes(self.measure, header_timeout_ms=3_600_000)
 
     def measure(self, nodes):
         leader = nodes.leader()
@@ -243,8 +237,7 @@ class LogTails(ScheduledPuts):
         return START_S + (self.options.rounds * 2 + 1) * self.bench_s()
 
     def run(self):
-        # At most a quarter of the allowed connections may be streams.
-        self.on_new_nodes(self.measure, connections_max=4 * self.options.tails + OTHER_CONNECTIONS)
+        self.on_new_nodes(self.measure)
 
     def measure(self, nodes):
         leader = nodes.leader()
@@ -398,8 +391,10 @@ class State(Part):
 
     def run(self):
         # The default depends on the memory of the machine.
-        limit = 2 * self.options.state_mib * MIB
-        self.on_new_nodes(self.measure, log_keep_entries=0, state_max_bytes=limit, **self.timers_ms)
+        limit = 8 * self.options.state_mib * MIB
+        self.on_new_nodes(
+            self.measure, log_keep_entries=0, memory_max_bytes=limit, **self.timers_ms
+        )
 
     def measure(self, nodes):
         column, leader = f"{self.options.state_mib:,} MiB", nodes.leader()

@@ -16,8 +16,13 @@ use bitacora_types::NodeName;
 use super::check::CORRUPTION_ADVICE;
 use crate::node::{self, NodeError};
 
-/// Open files that are not connections of clients: the log, snapshots, connections to other nodes.
-const RESERVED_FILE_DESCRIPTORS: u64 = 256;
+/// With a lower limit on open files, the node warns.
+const OPEN_FILES_MIN: u64 = 4096;
+/// The default of `memory_max_bytes` on a machine is a multiple of this. Equal machines differ by
+/// some pages, and must have equal limits.
+const MEMORY_STEP_BYTES: u64 = 256 << 20;
+/// The memory that a machine is assumed to have if the system does not tell.
+const MACHINE_DEFAULT_BYTES: u64 = 16 << 30;
 /// How long a node that stops waits for its last trace spans to be sent.
 const TRACE_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -62,7 +67,15 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
     for warning in warnings {
         tracing::warn!(event = "traces_config", "{warning}");
     }
-    config.limits.connections_max = connection_limit(config.limits.connections_max, files);
+    if files < OPEN_FILES_MIN {
+        tracing::warn!(
+            event = "few_files",
+            "the system allows only {files} open files, which limits the connections of this node. \
+             Raise the limit (`ulimit -n`, `LimitNOFILE=`)"
+        );
+    }
+    let (cgroup, machine) = (process::cgroup_memory_limit_bytes(), process::machine_memory_bytes());
+    config.divide_memory(memory_max_bytes(config.limits.memory_max_bytes, cgroup, machine));
     let stop = async {
         match signal::wait_for_stop_signal().await {
             Ok(received) => {
@@ -86,20 +99,15 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
     }
 }
 
-/// Limits the number of connections to the open files that the system allows. Without this limit,
-/// the log might fail to open its next file, which ends the node.
-fn connection_limit(wanted: u64, files: u64) -> u64 {
-    // Half as many requests may be forwarded, each over another connection.
-    let limit = (files.saturating_sub(RESERVED_FILE_DESCRIPTORS) / 8 * 5).max(1);
-    if wanted > limit {
-        tracing::warn!(
-            event = "few_files",
-            connections_max = limit,
-            "the system allows {files} open files, which is enough for {limit} connections instead \
-             of {wanted}. Raise the limit (`ulimit -n`, `LimitNOFILE=`)"
-        );
+/// The option, or else the limit of the cgroup, or else what leaves room for three nodes.
+fn memory_max_bytes(option: u64, cgroup: Option<u64>, machine: Option<u64>) -> u64 {
+    let part = machine.unwrap_or(MACHINE_DEFAULT_BYTES) / 10 * 3;
+    let rounded = Some(part - part % MEMORY_STEP_BYTES).filter(|bytes| *bytes > 0).unwrap_or(part);
+    if option == 0 {
+        cgroup.unwrap_or(rounded).max(bitacora_config::MEMORY_MIN_BYTES)
+    } else {
+        option
     }
-    wanted.min(limit)
 }
 
 /// Starts tracing as configured by the standard `OTEL_*` variables; without them it is off. Invalid
@@ -141,9 +149,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_leave_files_for_the_log() {
-        assert_eq!(connection_limit(1024, u64::MAX), 1024);
-        assert_eq!(connection_limit(1024, 1024), 480);
-        assert_eq!(connection_limit(1024, 20), 1);
+    fn memory_comes_from_the_option_or_the_cgroup_and_equal_machines_have_the_same() {
+        let mib = |option: u64, cgroup: Option<u64>, machine: u64| {
+            memory_max_bytes(option << 20, cgroup.map(|it| it << 20), Some(machine << 20)) >> 20
+        };
+        assert_eq!(mib(100, Some(1000), 8000), 100);
+        assert_eq!(mib(0, Some(1000), 8000), 1000);
+        assert_eq!([mib(0, None, 8000), mib(0, None, 7990)], [2304; 2]);
+        assert_eq!(mib(0, None, 500), 150);
     }
 }

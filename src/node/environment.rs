@@ -90,6 +90,8 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
     enable_keepalive(&socket)?;
+    #[cfg(target_os = "linux")]
+    bitacora_os::socket::limit_unsent_bytes(&socket)?;
     socket.bind(address)?;
     socket.listen(LISTEN_BACKLOG)
 }

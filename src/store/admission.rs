@@ -1,190 +1,123 @@
-//! Limits the writes in flight. An overloaded node refuses a write at once, before any work is done
-//! for it.
+//! Admits writes by their cost, and by the backlog of the disks.
+//!
+//! # Invariants
+//! - AM1 A write counts against its tenant until its entry is applied, also if its client has
+//!   disconnected or its deadline has passed.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::convert::Infallible;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use bitacora_config::LimitsConfig;
-use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::Instant;
+use bitacora_admission::{Budget, Class, WORK_UNITS_MAX, WorkPermit};
+use bitacora_state::StateView;
+use bitacora_state::command::Command;
+use bitacora_tasks::OnError;
+use tokio::time::{Instant, timeout_at};
 
-use super::error::StoreError;
+use super::{Route, Store, StoreError};
 
-/// Permits for writes in flight.
-struct Permits {
-    writes: Semaphore,
-    bytes: Semaphore,
-    writes_max: usize,
-    bytes_max: usize,
+/// Maximum entries that may wait for this node's disk or those of a majority; above it, writes are
+/// refused. Half of what the log's queue holds.
+const DISK_BACKLOG_MAX: u64 = 8192;
+const DISKS_BEHIND: &str = "its disk, or those of a majority, cannot keep up";
+/// Pause before a stream checks again whether the disk is still behind.
+const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Maximum time for which an abandoned write counts (AM1).
+const ABANDONED_MAX: Duration = Duration::from_mins(1);
+
+/// The permit of writes that are being proposed. If it is dropped, it lasts until the log is
+/// applied (AM1).
+pub(super) struct InFlight<'a> {
+    store: &'a Store,
+    permit: Option<WorkPermit>,
 }
 
-/// The permits of admitted writes. They are released when this is dropped.
-pub struct AdmissionPermit<'a> {
-    _writes: SemaphorePermit<'a>,
-    _bytes: SemaphorePermit<'a>,
-}
-
-impl Permits {
-    fn new(writes_max: usize, bytes_max: usize) -> Self {
-        let (writes_max, bytes_max) = (writes_max.max(1), bytes_max.max(1));
-        let (writes, bytes) = (Semaphore::new(writes_max), Semaphore::new(bytes_max));
-        Self { writes, bytes, writes_max, bytes_max }
-    }
-
-    /// How many permits to take: if more are wanted than exist, all of them.
-    fn permits_needed(&self, writes: usize, bytes: usize) -> (u32, u32) {
-        let clamp =
-            |permits_needed: usize, max| u32::try_from(permits_needed.min(max)).unwrap_or(u32::MAX);
-        (clamp(writes, self.writes_max), clamp(bytes, self.bytes_max))
-    }
-
-    /// Does not wait: a queue here would only hide that clients send faster than the node can
-    /// write.
-    fn try_acquire(&self, writes: usize, bytes: usize) -> Result<AdmissionPermit<'_>, StoreError> {
-        let full = |what| move |_| StoreError::Overloaded { what };
-        let (writes, bytes) = self.permits_needed(writes, bytes);
-        let writes = self.writes.try_acquire_many(writes).map_err(full("proposals_max"))?;
-        let bytes = self.bytes.try_acquire_many(bytes).map_err(full("proposals_max_bytes"))?;
-        Ok(AdmissionPermit { _writes: writes, _bytes: bytes })
-    }
-
-    /// Waits for permits, first come, first served. `None` after [`Admission::close`].
-    async fn acquire(&self, writes: usize, bytes: usize) -> Option<AdmissionPermit<'_>> {
-        let (writes, bytes) = self.permits_needed(writes, bytes);
-        let writes = self.writes.acquire_many(writes).await.ok()?;
-        let bytes = self.bytes.acquire_many(bytes).await.ok()?;
-        Some(AdmissionPermit { _writes: writes, _bytes: bytes })
-    }
-
-    fn writes_in_use(&self) -> usize {
-        self.writes_max.saturating_sub(self.writes.available_permits())
-    }
-
-    fn bytes_in_use(&self) -> usize {
-        self.bytes_max.saturating_sub(self.bytes.available_permits())
+impl InFlight<'_> {
+    /// The writes were applied, or never reached the log.
+    pub(super) fn finish(mut self) {
+        self.permit = None;
     }
 }
 
-/// Admits writes up to a limit.
-pub(super) struct Admission {
-    requests: Permits,
-    /// Half as many permits again, for streams. A stream uses all permits that it can get, so it
-    /// must not share those of requests, which are refused when there are none left.
-    streams: Permits,
-    closed: AtomicBool,
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        let Some(permit) = self.permit.take() else { return };
+        let (store, tasks) = (self.store.clone(), &self.store.inner.tasks);
+        let (stop, deadline) = (tasks.stop_token(), Instant::now() + ABANDONED_MAX);
+        let leadership = store.leadership();
+        tasks.spawn("abandoned-write", OnError::Log, async move {
+            // All branches are cancel-safe.
+            tokio::select! {
+                _ = timeout_at(deadline, store.wait_until_log_applied(deadline)) => {}
+                _ = store.wait_for_leader_change(&leadership, deadline) => {}
+                () = stop.wait_until_requested() => {}
+            }
+            drop(permit);
+            Ok::<(), Infallible>(())
+        });
+    }
 }
 
-impl Admission {
-    pub(super) fn new(limits: &LimitsConfig) -> Self {
-        let permits =
-            |limit: u64| usize::try_from(limit).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
-        let (writes, bytes) = (permits(limits.proposals_max), permits(limits.proposals_max_bytes));
-        Self {
-            requests: Permits::new(writes, bytes),
-            streams: Permits::new(writes / 2, bytes / 2),
-            closed: AtomicBool::new(false),
-        }
-    }
-
-    /// Admits writes with about `bytes` bytes in total, or refuses them.
-    pub(super) fn admit(
+impl Store {
+    /// Waits until the tenant may propose these commands, at most half of the time until
+    /// `deadline`: a write that begins at the last moment would only end with an unknown outcome.
+    pub(super) async fn admit(
         &self,
-        writes: usize,
-        bytes: usize,
-    ) -> Result<AdmissionPermit<'_>, StoreError> {
-        self.check_open()?;
-        self.requests.try_acquire(writes, bytes)
-    }
-
-    /// Like [`Self::admit`], but for a stream: waits until `deadline` for permits.
-    pub(super) async fn admit_stream(
-        &self,
-        writes: usize,
-        bytes: usize,
+        budget: &Budget,
+        commands: &[Command],
         deadline: Instant,
-    ) -> Result<AdmissionPermit<'_>, StoreError> {
-        let acquired = tokio::time::timeout_at(deadline, self.streams.acquire(writes, bytes)).await;
-        // `close` may have been called meanwhile.
-        self.check_open()?;
-        acquired.ok().flatten().ok_or(StoreError::Overloaded { what: "the limit for streams" })
-    }
-
-    fn check_open(&self) -> Result<(), StoreError> {
-        if self.closed.load(Ordering::Relaxed) {
+    ) -> Result<InFlight<'_>, StoreError> {
+        let now = Instant::now();
+        let deadline = now + deadline.saturating_duration_since(now) / 2;
+        let sum = |state: &StateView| {
+            commands.iter().map(|it| state.apply_cost(it, WORK_UNITS_MAX.into())).sum::<u64>()
+        };
+        let mut cost = self.inner.consensus.raft.with_state(sum);
+        let permit = loop {
+            let permit = budget.acquire_work(cost, deadline).await?;
+            // The writes before it may have filled its ranges.
+            let current = self.inner.consensus.raft.with_state(sum);
+            if current <= cost.saturating_mul(2) {
+                break permit;
+            }
+            cost = current;
+        };
+        // Streams wait earlier than other requests are refused, so that they do not block these.
+        while budget.class() == Class::LongLived && self.is_disk_behind(2) {
+            if !matches!(self.try_route(), Some(Route::Local)) {
+                return Err(StoreError::NotLeader);
+            }
+            if Instant::now() + BACKLOG_POLL_INTERVAL >= deadline {
+                return Err(StoreError::Overloaded { what: DISKS_BEHIND });
+            }
+            tokio::time::sleep(BACKLOG_POLL_INTERVAL).await;
+        }
+        if self.is_disk_behind(1) {
+            return Err(StoreError::Overloaded { what: DISKS_BEHIND });
+        }
+        if self.inner.refuses_writes.load(Ordering::Relaxed) {
             return Err(StoreError::ShuttingDown);
         }
-        Ok(())
+        Ok(InFlight { store: self, permit: Some(permit) })
     }
 
-    /// How many writes are in flight.
-    pub(super) fn pending(&self) -> usize {
-        self.requests.writes_in_use().saturating_add(self.streams.writes_in_use())
+    /// Refuses all further writes, because the node is shutting down.
+    pub fn refuse_new_writes(&self) {
+        self.inner.refuses_writes.store(true, Ordering::Relaxed);
     }
 
-    /// How many bytes the writes in flight have.
-    pub(super) fn pending_bytes(&self) -> usize {
-        self.requests.bytes_in_use().saturating_add(self.streams.bytes_in_use())
+    /// Whether the entries or bytes that wait for disks have reached their limit; with a divisor of
+    /// 2, half of it.
+    fn is_disk_behind(&self, divisor: u64) -> bool {
+        let backlog = self.inner.consensus.raft.disk_backlog();
+        backlog.entries.saturating_mul(divisor) >= DISK_BACKLOG_MAX
+            || backlog.bytes.saturating_mul(divisor) >= self.inner.backlog_max_bytes
     }
 
-    /// Refuses all further writes.
-    pub(super) fn close(&self) {
-        self.closed.store(true, Ordering::Relaxed);
-        // Wakes the streams that wait.
-        self.streams.writes.close();
-        self.streams.bytes.close();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn admission(proposals_max: u64, proposals_max_bytes: u64) -> Admission {
-        Admission::new(&LimitsConfig { proposals_max, proposals_max_bytes, ..Default::default() })
-    }
-
-    #[test]
-    fn writes_are_admitted_up_to_the_count_limit() {
-        let admission = admission(2, 1000);
-        let first = admission.admit(1, 1).unwrap();
-        let _second = admission.admit(1, 1).unwrap();
-        assert_eq!(admission.pending(), 2);
-        let refused = admission.admit(1, 1).err().unwrap();
-        assert!(matches!(refused, StoreError::Overloaded { what: "proposals_max" }));
-        drop(first);
-        assert!(admission.admit(1, 1).is_ok());
-    }
-
-    #[test]
-    fn writes_are_admitted_up_to_the_byte_limit() {
-        let admission = admission(100, 1000);
-        let _large = admission.admit(1, 900).unwrap();
-        let refused = admission.admit(1, 101).err().unwrap();
-        assert!(matches!(refused, StoreError::Overloaded { what: "proposals_max_bytes" }));
-        assert!(admission.admit(1, 100).is_ok());
-        assert_eq!(admission.pending(), 1, "a refused write holds no permit");
-        assert_eq!(admission.pending_bytes(), 900);
-    }
-
-    #[test]
-    fn no_write_is_admitted_after_close() {
-        let admission = admission(2, 1000);
-        admission.close();
-        assert!(matches!(admission.admit(1, 1), Err(StoreError::ShuttingDown)));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn streams_wait_for_their_own_permits_and_take_none_from_requests() {
-        let admission = admission(4, 1000);
-        let soon = Instant::now() + std::time::Duration::from_secs(1);
-        let large = admission.admit_stream(100, 10, soon).await.unwrap();
-        assert_eq!(admission.pending(), 2, "all permits of streams");
-        let _requests: Vec<_> = (0..4).map(|_| admission.admit(1, 1).unwrap()).collect();
-        let late = admission.admit_stream(1, 10, soon).await.err().unwrap();
-        assert!(matches!(late, StoreError::Overloaded { .. }));
-        drop(large);
-        assert!(admission.admit_stream(1, 10, soon).await.is_ok());
-        admission.close();
-        let closed = admission.admit_stream(1, 10, soon).await;
-        assert!(matches!(closed, Err(StoreError::ShuttingDown)));
+    /// Waits until all that was proposed so far is applied.
+    async fn wait_until_log_applied(&self, deadline: Instant) {
+        // A barrier passes through the same queue as proposals, so these are in the log after it.
+        let _ = self.inner.consensus.raft.read_barrier().await;
+        let _ = self.wait_until_applied(self.status().last.unwrap_or_default(), deadline).await;
     }
 }

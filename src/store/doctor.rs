@@ -66,8 +66,11 @@ pub struct Report {
     pub disk_free_bytes: Option<u64>,
     /// Whether it refuses writes because of too little space.
     pub disk_full: bool,
-    /// Whether its keys and values have reached `state_max_bytes`.
+    /// Whether its keys and values have reached their limit.
     pub state_full: bool,
+    /// What was scarce in the last minute, and for which tenant.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shortage: Option<String>,
     /// The progress of the snapshot that it is receiving, if any.
     pub snapshot: Option<SnapshotProgress>,
     /// Usual duration of a recent sync of its log.
@@ -278,9 +281,9 @@ fn availability(
     {
         return Severity::Critical.finding(
             "state_full",
-            "keys and values have reached state_max_bytes: the leader accepts only deletes, leases \
-             and locks",
-            "delete keys; or raise state_max_bytes on all nodes, if they have more memory",
+            "keys and values have reached a quarter of memory_max_bytes: the leader accepts only \
+             deletes, leases and locks",
+            "delete keys; or raise memory_max_bytes on all nodes, if they have more memory",
         );
     }
     match health {
@@ -566,10 +569,10 @@ mod tests {
         for (member_report, limit) in members.iter_mut().zip(["7", "7", "9"]) {
             let options = member_report.report.as_mut().unwrap().options.get_or_insert_default();
             options.election_timeout_min_ms = 500;
-            options.of_leader = [("state_max_bytes".to_owned(), limit.to_owned())].into();
+            options.of_leader = [("memory_max_bytes".to_owned(), limit.to_owned())].into();
         }
         let found = diagnosis(&members).findings;
-        assert_eq!(found[0].what, "state_max_bytes is 7 at n1, but 9 at n3");
+        assert_eq!(found[0].what, "memory_max_bytes is 7 at n1, but 9 at n3");
     }
 
     #[test]

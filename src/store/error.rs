@@ -7,6 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bitacora_admission::Exhausted;
 use bitacora_consensus::error::ProposeError;
 use bitacora_state::HistoryCompacted;
 use bitacora_state::command::Denied;
@@ -141,8 +142,10 @@ pub enum StoreError {
     NoQuorum,
     #[error("this node does not lead; send the request to the leader")]
     NotLeader,
-    #[error("too many writes are in progress on this node ({what}); wait a moment and try again")]
+    #[error("this node is overloaded ({what}); wait a moment and try again")]
     Overloaded { what: &'static str },
+    #[error("{0}; wait a moment and try again, or use fewer requests at a time")]
+    Exhausted(#[from] Exhausted),
     /// The disk of the leader, or the disks of too many other nodes, have too little space. Nothing
     /// was proposed.
     #[error(
@@ -153,8 +156,8 @@ pub enum StoreError {
     DiskFull { shortage: DiskShortage },
     /// Nothing was proposed.
     #[error(
-        "all keys and values together have reached {max} bytes (state_max_bytes). Delete keys: \
-         then writes resume automatically. Or raise the limit, if the nodes have more memory"
+        "all keys and values together have reached {max} bytes, a quarter of memory_max_bytes. \
+         Delete keys: then writes resume automatically. Or give the nodes more memory"
     )]
     StateFull { max: u64 },
     /// Nothing was proposed.
@@ -244,7 +247,7 @@ pub enum StoreError {
     LogTrimmed { first: Index },
     #[error(
         "the changes before index {first} are no longer kept. To watch, start again with \
-         state=true, which first sends the current keys; or raise changes_max_bytes"
+         state=true, which first sends the current keys"
     )]
     ChangesForgotten { first: Index },
     /// A bug or a failing disk.
@@ -321,7 +324,9 @@ impl StoreError {
             Self::NoQuorum => (ErrorCode::NoQuorum, NotApplied, Some(1000)),
             Self::NotLeader => (ErrorCode::NotLeader, NotApplied, Some(1000)),
             Self::ShuttingDown => (ErrorCode::ShuttingDown, NotApplied, Some(1000)),
-            Self::Overloaded { .. } => (ErrorCode::Overloaded, NotApplied, Some(100)),
+            Self::Overloaded { .. } | Self::Exhausted(_) => {
+                (ErrorCode::Overloaded, NotApplied, Some(100))
+            }
             Self::StateFull { .. } => (ErrorCode::StateFull, NotApplied, Some(5000)),
             Self::DiskFull { .. } => (ErrorCode::DiskFull, NotApplied, Some(5000)),
             Self::NotUpgraded { .. } => (ErrorCode::NotUpgraded, NotApplied, Some(5000)),

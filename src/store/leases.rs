@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use bitacora_consensus::error::ProposeError;
 use bitacora_os::{LockGuard, lock};
-use bitacora_state::command::Command;
 use bitacora_state::command::txn::TxnOp;
-use bitacora_state::{Lease, StateView};
+use bitacora_state::command::{Command, Principal};
+use bitacora_state::{Lease, Owner, StateView};
 use bitacora_tasks::{OnError, StopToken, Tasks};
 use bitacora_types::{Index, Key, LeaseId, Term};
 
@@ -171,12 +171,14 @@ pub struct LeaseReport {
     pub keys_len: u32,
     /// Some of them, in order.
     pub keys: Vec<Key>,
+    /// Who has granted it.
+    pub owner: Owner,
 }
 
 impl LeaseReport {
     fn new(id: LeaseId, lease: Lease, remaining: Duration) -> Self {
         let ttl = Duration::from_millis(lease.ttl_ms);
-        Self { id, ttl, remaining, keys_len: lease.key_count, keys: Vec::new() }
+        Self { id, ttl, remaining, keys_len: lease.key_count, keys: Vec::new(), owner: lease.owner }
     }
 }
 
@@ -251,18 +253,25 @@ impl Store {
     /// has confirmed that it still leads.
     ///
     /// # Errors
-    /// [`StoreError::NoSuchLease`] if it has expired or was revoked, [`StoreError::NotLeader`].
-    pub fn keep_alive(&self, id: LeaseId) -> Result<LeaseReport, StoreError> {
-        self.keep_alive_at_most(id, Duration::MAX)
+    /// [`StoreError::NoSuchLease`] if it has expired or was revoked, [`StoreError::NotAllowed`],
+    /// [`StoreError::NotLeader`].
+    pub fn keep_alive(
+        &self,
+        principal: Option<&Principal>,
+        id: LeaseId,
+    ) -> Result<LeaseReport, StoreError> {
+        self.keep_alive_at_most(principal, id, Duration::MAX)
     }
 
     /// Like [`Store::keep_alive`], with an upper limit on the time.
     pub(super) fn keep_alive_at_most(
         &self,
+        principal: Option<&Principal>,
         id: LeaseId,
         ttl_max: Duration,
     ) -> Result<LeaseReport, StoreError> {
         let (mut deadlines, view) = self.deadlines().ok_or(StoreError::NotLeader)?;
+        Self::check_lease_rights(&view, principal, id)?;
         let lease = view.lease(id).filter(|lease| !deadlines.is_expiring(id, *lease));
         let lease = lease.ok_or(StoreError::NoSuchLease(id))?;
         let remaining = ttl_max.min(Duration::from_millis(lease.ttl_ms));

@@ -11,10 +11,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bitacora_state::command::Command;
 use bitacora_state::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnKind, TxnOp,
 };
+use bitacora_state::command::{Command, Principal};
 use bitacora_types::{Index, Key, KeyEntry, LeaseId, Value};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -48,6 +48,8 @@ pub struct LockRequest {
     pub ttl_ms: Option<u64>,
     /// How many clients may have the lock at the same time.
     pub slots: usize,
+    /// The client's token.
+    pub principal: Option<Principal>,
 }
 
 impl LockRequest {
@@ -90,7 +92,7 @@ impl Store {
     /// in a task of its own: if the request is cancelled, the lease must still get its short TTL.
     ///
     /// # Errors
-    /// Those of [`Store::read_barrier`], [`Store::admit`], [`Store::write`], [`Store::lock_queue`]
+    /// Those of [`Store::read_barrier`], [`Store::write`], [`Store::lock_queue`]
     /// and [`Store::keep_alive`].
     pub async fn join_lock_queue(
         &self,
@@ -122,7 +124,7 @@ impl Store {
             && queue_position(&self.lock_queue(request.name.as_bytes())?, &key)
                 >= Some(request.slots)
         {
-            self.keep_alive_at_most(request.lease, WAITER_TTL)?;
+            self.keep_alive_at_most(request.principal.as_ref(), request.lease, WAITER_TTL)?;
         }
         Ok(())
     }
@@ -138,6 +140,7 @@ impl Store {
         deadline: Instant,
     ) -> Result<(Key, KeyEntry), StoreError> {
         let (own, lease) = (request.key()?, request.lease);
+        let principal = request.principal.as_ref();
         loop {
             let leadership = self.leadership();
             if let Err(error) = self.read_barrier(Consistency::Linearizable, deadline).await {
@@ -158,11 +161,11 @@ impl Store {
             let queue_position =
                 queue_position(&lock_queue, &own).ok_or(StoreError::NoSuchLease(lease))?;
             if queue_position < request.slots {
-                self.keep_alive(lease)?;
+                self.keep_alive(principal, lease)?;
                 return Ok(lock_queue.swap_remove(queue_position));
             }
             let ttl_max = request.ttl_ms.map_or(Duration::MAX, |_| WAITER_TTL);
-            let remaining = self.keep_alive_at_most(lease, ttl_max)?.remaining;
+            let remaining = self.keep_alive_at_most(principal, lease, ttl_max)?.remaining;
             let to_leave = queue_position.saturating_sub(request.slots).saturating_add(1);
             let own = lock_queue.swap_remove(queue_position).1.metadata().create_index;
             let holder = lock_queue.swap_remove(0).0;
@@ -174,7 +177,7 @@ impl Store {
             // All branches are cancel-safe. A new leader must learn that this client still waits.
             tokio::select! {
                 () = self.wait_for_predecessors(request.name.as_bytes(), own, to_leave, next) => {}
-                () = self.keep_waiter_alive(lease, ttl_max, remaining) => {}
+                () = self.keep_waiter_alive(request, ttl_max, remaining) => {}
                 _ = self.wait_for_leader_change(&leadership, next_poll) => {}
             }
         }
@@ -213,7 +216,7 @@ impl Store {
     /// Revokes the lease of a client that no longer waits.
     ///
     /// # Errors
-    /// Those of [`Store::admit`] and [`Store::write`].
+    /// Those of [`Store::write`].
     pub async fn revoke_waiter_lease(
         &self,
         lease: LeaseId,
@@ -224,10 +227,16 @@ impl Store {
     }
 
     /// Keeps the lease of a waiting client alive until that fails.
-    async fn keep_waiter_alive(&self, lease: LeaseId, ttl_max: Duration, mut remaining: Duration) {
+    async fn keep_waiter_alive(
+        &self,
+        request: &LockRequest,
+        ttl_max: Duration,
+        mut remaining: Duration,
+    ) {
+        let (principal, lease) = (request.principal.as_ref(), request.lease);
         loop {
             sleep(remaining / 3).await;
-            let Ok(kept) = self.keep_alive_at_most(lease, ttl_max) else { return };
+            let Ok(kept) = self.keep_alive_at_most(principal, lease, ttl_max) else { return };
             remaining = kept.remaining;
         }
     }
@@ -264,8 +273,7 @@ impl Store {
     }
 
     async fn write_txn(&self, txn: Txn, options: WriteOptions) -> Result<(), StoreError> {
-        let admitted = self.admit(1, 0)?;
-        self.write(&admitted, &Command::Txn(txn), &options).await.map(drop)
+        self.write(&Command::Txn(txn), &options).await.map(drop)
     }
 }
 

@@ -20,6 +20,7 @@ mod read;
 mod tokens;
 mod write;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ use bitacora_config::{LimitsConfig, TimingConfig};
 use bitacora_consensus::Consensus;
 use bitacora_consensus::identity::Identity;
 use bitacora_os::Os;
+use bitacora_tasks::Tasks;
 use bitacora_telemetry::Metrics;
 use bitacora_types::{NodeName, RaftId, Term};
 use tokio::time::Instant;
@@ -51,9 +53,6 @@ pub use bitacora_consensus::transcript::Event;
 pub use bitacora_consensus::{Member, Members, Role, Status};
 pub use bitacora_state::{KeyChange, StateView, Token, UNSORTED_MAX};
 
-use self::admission::Admission;
-pub use self::admission::AdmissionPermit;
-
 use self::leases::LeaseDeadlines;
 
 /// What a node offers to clients. Clones share one store.
@@ -64,9 +63,9 @@ pub struct Store {
 
 struct Inner {
     consensus: Consensus,
-    admission: Admission,
-    /// `proposals_max_bytes`.
-    in_flight_max_bytes: u64,
+    tasks: Tasks,
+    refuses_writes: AtomicBool,
+    backlog_max_bytes: u64,
     state_max_bytes: u64,
     os: Os,
     metrics: Arc<Metrics>,
@@ -100,15 +99,20 @@ impl Leadership {
 
 impl Store {
     /// Creates a store on top of a running consensus.
-    pub fn new(consensus: Consensus, os: Os, limits: &LimitsConfig, metrics: Arc<Metrics>) -> Self {
+    pub fn new(
+        consensus: Consensus,
+        os: Os,
+        limits: &LimitsConfig,
+        metrics: Arc<Metrics>,
+        tasks: Tasks,
+    ) -> Self {
         let me = consensus.cluster.identity().name.clone();
-        let admission = Admission::new(limits);
-        let in_flight_max_bytes = limits.proposals_max_bytes;
         let leases = Mutex::default();
         let inner = Inner {
             consensus,
-            admission,
-            in_flight_max_bytes,
+            tasks,
+            refuses_writes: AtomicBool::new(false),
+            backlog_max_bytes: limits.backlog_max_bytes,
             state_max_bytes: limits.state_max_bytes,
             os,
             metrics,
@@ -186,7 +190,7 @@ impl Store {
         self.inner.consensus.raft.state_bytes()
     }
 
-    /// Whether the keys and values of this node have reached `state_max_bytes`.
+    /// Whether the keys and values of this node have reached their limit.
     pub fn is_state_full(&self) -> bool {
         self.state_bytes() >= self.inner.state_max_bytes
     }
@@ -308,20 +312,5 @@ impl Store {
     /// What this node's disk has lost, as a sentence.
     pub fn describe_lost_entries(&self) -> Option<String> {
         self.inner.consensus.cluster.lost_entries().map(|lost| lost.to_string())
-    }
-
-    /// How many writes are in flight.
-    pub fn pending_writes(&self) -> usize {
-        self.inner.admission.pending()
-    }
-
-    /// How many bytes the writes in flight have.
-    pub fn pending_bytes(&self) -> usize {
-        self.inner.admission.pending_bytes()
-    }
-
-    /// Refuses all further writes, because the node is shutting down.
-    pub fn refuse_new_writes(&self) {
-        self.inner.admission.close();
     }
 }

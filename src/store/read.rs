@@ -5,7 +5,7 @@ use std::time::Duration;
 use bitacora_consensus::error::{BarrierError, ReadLogError, WalError};
 use bitacora_state::command::Outcome;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_state::{KeyChange, StateView};
+use bitacora_state::{KeyChange, Owner, StateView};
 use bitacora_types::{Index, Key, KeyEntry, Position, Term, WriteId};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -212,6 +212,11 @@ impl Store {
         ReadOutput { index: view.applied().map(|at| at.index), value: view, staleness }
     }
 
+    /// Runs a short closure on the current state. Blocks writes meanwhile.
+    pub fn with_state<T>(&self, read: impl FnOnce(&StateView) -> T) -> T {
+        self.inner.consensus.raft.with_state(read)
+    }
+
     /// The index before which clients have compacted the history, if they have.
     pub fn compacted_index(&self) -> Option<Index> {
         let compacted = self.inner.consensus.raft.with_state(StateView::compacted_index);
@@ -228,29 +233,10 @@ impl Store {
         self.inner.consensus.raft.with_state(|state| state.revision_at(at))
     }
 
-    /// The keys of a range as they are now, in pages of at most `limit` keys, and the index after
-    /// the last entry that they contain. Keeps this state in memory until it is dropped.
-    pub fn pages(
-        &self,
-        keys: KeyRange,
-        limit: usize,
-    ) -> (Index, impl Iterator<Item = ListPage> + Send + Sync + use<>) {
-        let view = self.inner.consensus.raft.view().without_history();
-        let next = view.applied().map_or(Index::default(), |applied| applied.index.next());
-        let mut rest = Some(keys);
-        let pages = std::iter::from_fn(move || {
-            let keys = rest.take()?;
-            let page = page(view.range(&keys), limit);
-            rest = page.next.as_ref().map(|next| keys.intersect(next.as_bytes().to_vec(), None));
-            Some(page)
-        });
-        (next, pages)
-    }
-
     /// The entry of a write that has this id, and its outcome.
-    pub fn find_write(&self, id: &WriteId) -> Option<(Position, Outcome)> {
+    pub fn find_write(&self, owner: Owner, id: &WriteId) -> Option<(Position, Outcome)> {
         let view = self.inner.consensus.raft.view();
-        view.find_write(id).map(|known| (known.position, known.outcome()))
+        view.find_write(owner, id).map(|known| (known.position, known.outcome()))
     }
 
     /// Whether `member` has the applied entry at `index` on disk, as far as the leader of `term`
@@ -263,9 +249,9 @@ impl Store {
     }
 
     /// Whether a write with this id is in the log of this node and not applied yet.
-    pub async fn is_write_in_flight(&self, id: &WriteId) -> bool {
-        let max_bytes = self.inner.in_flight_max_bytes;
-        self.inner.consensus.raft.is_write_pending(id, max_bytes).await
+    pub async fn is_write_in_flight(&self, owner: Owner, id: &WriteId) -> bool {
+        let max_bytes = self.inner.backlog_max_bytes;
+        self.inner.consensus.raft.is_write_pending(owner, id, max_bytes).await
     }
 
     /// The index after the last applied entry.

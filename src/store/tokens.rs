@@ -11,10 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_consensus::error::ProposeError;
-use bitacora_state::command::{Command, Outcome, Principal, TokenChange, TokenRemovalReason};
+use bitacora_state::command::{
+    Command, Denied, Outcome, Principal, TokenChange, TokenRemovalReason,
+};
 use bitacora_state::{StateView, Token};
 use bitacora_tasks::{OnError, Tasks};
-use bitacora_types::{Index, LeaseId, Rights, TokenId, TokenName, whole_ms};
+use bitacora_types::{Index, LeaseId, TokenId, TokenName, whole_ms};
 use tokio::time::Instant;
 
 use super::{Member, Role, Store, StoreError};
@@ -30,9 +32,20 @@ impl Store {
         self.inner.consensus.raft.with_state(|state| state.token(id).cloned())
     }
 
-    /// Whether a token with these rights may write all keys of a lease.
-    pub fn may_revoke_lease(&self, rights: &Rights, lease: LeaseId) -> bool {
-        self.inner.consensus.raft.with_state(|state| state.may_revoke_lease(rights, lease))
+    /// Refuses a client that may not renew this lease.
+    pub(super) fn check_lease_rights(
+        state: &StateView,
+        principal: Option<&Principal>,
+        lease: LeaseId,
+    ) -> Result<(), StoreError> {
+        let Some(principal) = principal.filter(|it| it.token != TokenId::ADMIN) else {
+            return Ok(());
+        };
+        match state.token(principal.token) {
+            Some(token) if state.may_use_lease(token, lease) => Ok(()),
+            Some(_) => Err(StoreError::NotAllowed(Denied::Lease(lease))),
+            None => Err(StoreError::NotAllowed(Denied::ExpiredOrRevoked)),
+        }
     }
 
     /// All tokens, in the order of their names.

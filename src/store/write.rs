@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use bitacora_admission::Budget;
 use bitacora_consensus::error::ProposeError;
 use bitacora_consensus::raft::CommittedProposal;
 use bitacora_state::command::{
@@ -15,19 +16,12 @@ use bitacora_telemetry::{Span, TraceContext};
 use bitacora_types::{Position, TokenId};
 use tokio::time::Instant;
 
-use super::admission::AdmissionPermit;
 use super::error::{DiskShortage, StoreError};
-use super::{Ack, Role, Route, SpaceLevel, Store};
+use super::{Ack, SpaceLevel, Store};
 
-/// Maximum entries that may wait for this node's disk or those of a majority; above it, writes are
-/// refused. Half of what the log's queue holds. `proposals_max_bytes` limits their bytes.
-const DISK_BACKLOG_MAX: u64 = 8192;
-const DISKS_BEHIND: &str = "its disk, or those of a majority, cannot keep up";
-/// At `state_max_bytes`, keys with a lease may take this part of it in addition. Clients need locks
-/// and leases to free space.
+/// When the state is full, keys with a lease may take this part of its limit in addition. Clients
+/// need locks and leases to free space.
 const LEASED_RESERVE_DIVISOR: u64 = 64;
-/// Pause before a stream checks again whether the disk is still behind.
-const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How many voters must have a write on disk before it is acknowledged, if a majority is not
 /// enough.
@@ -42,8 +36,10 @@ pub enum Acks {
 }
 
 /// The options of a write.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct WriteOptions {
+    /// Pays for the write.
+    pub budget: Budget,
     /// The token of the request.
     pub principal: Option<Principal>,
     /// How many voters must have the write on disk; `None`: a majority.
@@ -88,59 +84,8 @@ pub fn rejection_error(outcome: &Outcome, is_batch: bool) -> Option<StoreError> 
 }
 
 impl Store {
-    /// Admits writes with about `bytes` bytes in total, which this node proposes or forwards. They
-    /// count as in flight until the guard is dropped.
-    ///
-    /// # Errors
-    /// [`StoreError::Overloaded`], [`StoreError::ShuttingDown`].
-    pub fn admit(&self, writes: usize, bytes: usize) -> Result<AdmissionPermit<'_>, StoreError> {
-        // A follower only forwards. While it starts, its whole log may look uncommitted.
-        if self.is_disk_behind(1) && self.status().role == Role::Leader {
-            return Err(StoreError::Overloaded { what: DISKS_BEHIND });
-        }
-        self.inner.admission.admit(writes, bytes)
-    }
-
-    /// Whether the entries or bytes that wait for disks have reached their limit; with a divisor of
-    /// 2, half of it.
-    fn is_disk_behind(&self, divisor: u64) -> bool {
-        let backlog = self.inner.consensus.raft.disk_backlog();
-        backlog.entries.saturating_mul(divisor) >= DISK_BACKLOG_MAX
-            || backlog.bytes.saturating_mul(divisor) >= self.inner.in_flight_max_bytes
-    }
-
-    /// Like [`Store::admit`], but for a stream: waits instead of refusing, at most half of the time
-    /// until `deadline`. Streams have limits of their own and take nothing from other requests.
-    ///
-    /// # Errors
-    /// [`StoreError::Overloaded`], [`StoreError::ShuttingDown`]; after [`StoreError::NotLeader`]
-    /// the caller must route again.
-    pub async fn admit_stream(
-        &self,
-        writes: usize,
-        bytes: usize,
-        deadline: Instant,
-    ) -> Result<AdmissionPermit<'_>, StoreError> {
-        // The other half of the time is for the write. A write that begins at the last moment would
-        // only end with an unknown outcome.
-        let now = Instant::now();
-        let admission_deadline = now + deadline.saturating_duration_since(now) / 2;
-        // Streams wait earlier than other requests are refused, so that streams do not block the
-        // others.
-        while self.is_disk_behind(2) {
-            if !matches!(self.try_route(), Some(Route::Local)) {
-                return Err(StoreError::NotLeader);
-            }
-            if Instant::now() + BACKLOG_POLL_INTERVAL >= admission_deadline {
-                return Err(StoreError::Overloaded { what: DISKS_BEHIND });
-            }
-            tokio::time::sleep(BACKLOG_POLL_INTERVAL).await;
-        }
-        self.inner.admission.admit_stream(writes, bytes, admission_deadline).await
-    }
-
     /// Proposes a command and waits until it is applied and enough voters have it on disk. Call
-    /// this only if [`Store::route`] has returned [`Route::Local`].
+    /// this only if [`Store::route`] has returned [`super::Route::Local`].
     ///
     /// # Errors
     /// [`StoreError::outcome`] says what became of the write. After [`StoreError::NotLeader`] the
@@ -148,7 +93,6 @@ impl Store {
     #[tracing::instrument(name = "kv.write", skip_all)]
     pub async fn write(
         &self,
-        _admitted: &AdmissionPermit<'_>,
         command: &Command,
         options: &WriteOptions,
     ) -> Result<Receipt, StoreError> {
@@ -166,8 +110,12 @@ impl Store {
     ) -> Result<Receipt, StoreError> {
         let (wanted, deadline) = (self.required_acks(options.acks)?, options.deadline);
         self.check_rights(options.principal.as_ref(), command)?;
-        self.check_capacity(command)?;
         self.require_format(command.format(), deadline).await?;
+        let admitted = self.admit(&options.budget, std::slice::from_ref(command), deadline).await?;
+        if let Err(full) = self.check_capacity(options.principal.as_ref(), command) {
+            admitted.finish();
+            return Err(full);
+        }
         let is_batch = matches!(command.without_write_id(), Command::Txn(_));
         let cancels = matches!(command, Command::Cancel { .. });
         let proposal = self.build_proposal(options.principal.clone(), command.clone());
@@ -178,6 +126,9 @@ impl Store {
         let span = Span::current().context();
         let proposed = self.inner.consensus.propose(&proposal, span);
         let committed = tokio::time::timeout_at(deadline, proposed).await;
+        if committed.is_ok() {
+            admitted.finish();
+        }
         let mut committed = committed.unwrap_or_else(|_| Err(ProposeError::timeout()))?;
         // Nodes that have this entry also have the earlier entry, which did the write.
         let original_position = match std::mem::replace(&mut committed.outcome, Outcome::Noop) {
@@ -216,24 +167,23 @@ impl Store {
 
     /// Proposes operations in order, each as its own entry, and waits until a majority has them on
     /// disk and they are applied, at most until `deadline`. Call this only if [`Store::route`] has
-    /// returned [`Route::Local`].
+    /// returned [`super::Route::Local`].
     ///
     /// # Errors
     /// An error of the whole call means that nothing happened. The error of a single operation
     /// means the same as in [`Store::write`].
     pub async fn write_each(
         &self,
-        _admitted: &AdmissionPermit<'_>,
         operations: Vec<Operation>,
-        principal: Option<Principal>,
-        deadline: Instant,
+        WriteOptions { budget, principal, deadline, .. }: WriteOptions,
     ) -> Result<Vec<Result<Position, StoreError>>, StoreError> {
         let commands: Vec<Command> = operations.into_iter().map(Command::from).collect();
         // If space is low, only deletes are accepted. A single put then refuses the whole group:
         // a client that moves keys must not lose them.
-        commands.iter().try_for_each(|command| self.check_capacity(command))?;
+        commands.iter().try_for_each(|command| self.check_capacity(principal.as_ref(), command))?;
         let format = commands.iter().map(Command::format).max().unwrap_or_default();
         self.require_format(format, deadline).await?;
+        let admitted = self.admit(&budget, &commands, deadline).await?;
         let (wall_unix_ms, origin) = (self.inner.os.clock.wall_unix_ms(), &self.inner.me);
         let stamp = |command| Proposal {
             wall_unix_ms,
@@ -242,12 +192,15 @@ impl Store {
             command,
         };
         let proposals = commands.into_iter().map(stamp);
-        let decided = self.inner.consensus.propose_all(proposals, deadline).await?;
+        let decided = self.inner.consensus.propose_all(proposals, deadline).await;
+        if decided.as_ref().map_or(true, |decided| decided.iter().all(Result::is_ok)) {
+            admitted.finish();
+        }
         let response = |decided| match decided {
             Ok((position, outcome)) => rejection_error(&outcome, false).map_or(Ok(position), Err),
             Err(error) => Err(StoreError::from(error)),
         };
-        Ok(decided.into_iter().map(response).collect())
+        Ok(decided?.into_iter().map(response).collect())
     }
 
     /// A command of this node, with the token of the client that has requested it.
@@ -309,14 +262,22 @@ impl Store {
 
     /// Refuses writes if the disks or the state are full. Checked before the proposal, because the
     /// outcome of a write that fails later is unknown.
-    fn check_capacity(&self, command: &Command) -> Result<(), StoreError> {
+    fn check_capacity(
+        &self,
+        principal: Option<&Principal>,
+        command: &Command,
+    ) -> Result<(), StoreError> {
         let intake = self.inner.consensus.disks.write_capacity();
         if matches!(intake.level, SpaceLevel::Enough) && !self.is_state_full() {
             return Ok(());
         }
         // A repeated write changes nothing. It gets the outcome of the first one.
-        let is_known =
-            |id| self.inner.consensus.raft.with_state(|state| state.find_write(id).is_some());
+        let is_known = |id| {
+            self.inner
+                .consensus
+                .raft
+                .with_state(|state| state.find_write(principal.into(), id).is_some())
+        };
         let growth = match command {
             Command::Idempotent { id, .. } if is_known(id) => StateGrowth::None,
             command => command.growth(),

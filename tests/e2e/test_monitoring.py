@@ -54,7 +54,7 @@ SETTINGS = {
     "BITACORA_SEGMENT_SIZE_BYTES": "1048576",
     "BITACORA_SNAPSHOT_ENTRIES": "2000",
     "BITACORA_LOG_KEEP_ENTRIES": "500",
-    "BITACORA_LOG_CACHE_BYTES": "65536",
+    "BITACORA_MEMORY_MAX_BYTES": "268435456",
     # Without fault injection, its two annotations on the dashboards would have no data.
     "BITACORA_ENABLE_FAULTS": "true",
 }

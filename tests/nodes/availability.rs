@@ -617,13 +617,13 @@ fn flip_bit_in(dir: &Path, text: &str) {
 
 #[test]
 fn a_leader_that_must_replicate_a_corrupt_entry_exits_and_the_cluster_continues() {
-    let mut cluster = Cluster::start(3, &["--log-cache-bytes", "1000"]);
+    let mut cluster = Cluster::start(3, &support::cluster::LEAST_MEMORY);
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
     let marker = "a value that can be found again on disk";
     let put_marker = put("/v1/kv/marked", marker);
     let index = cluster.nodes[leader].send(&put_marker).expect_status(200).field("index");
     for number in 0..50 {
-        let more = put(format!("/v1/kv/after/{number}"), "more than the leader keeps in memory");
+        let more = put(format!("/v1/kv/after/{number}"), vec![7; 50_000]);
         cluster.nodes[leader].send(&more).expect_status(200);
     }
     corrupt_log_entry(&cluster.nodes[leader].data_dir, marker);

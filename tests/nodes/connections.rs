@@ -107,7 +107,7 @@ fn two_thousand_idle_connections_block_neither_clients_nor_peers() {
     const IDLE: usize = 2000;
     let files = raise_open_files_limit();
     assert!(files > IDLE as u64 + 200, "this test needs more open files than {files}");
-    let cluster = Cluster::start(3, &["--connections-max", "1024"]);
+    let cluster = Cluster::start_with_sockets(3, 1025);
     let leader = cluster.leader();
     let term = cluster.nodes[leader].heartbeat()["term"].clone();
     for attacked in [leader, cluster.followers()[0]] {
@@ -119,7 +119,7 @@ fn two_thousand_idle_connections_block_neither_clients_nor_peers() {
         }
         let open = || node.metric("bitacora_http_connections", "");
         eventually("the node is at its limit", WAIT_TIMEOUT, || (open() >= 1000.0).then_some(()));
-        assert!(open() <= 1024.0, "{} connections are open", open());
+        assert!(open() <= 1025.0, "{} connections are open", open());
         // The node serves new clients, and writes reach the followers.
         consistently("clients are served", OBSERVATION_PERIOD, || {
             node.send(&put("/v1/kv/crowd", "here")).status == 200
@@ -138,7 +138,7 @@ fn two_thousand_idle_connections_block_neither_clients_nor_peers() {
 #[test]
 fn at_the_connection_limit_clients_get_503_and_peers_still_connect() {
     const MAX: usize = 24;
-    let cluster = Cluster::start(3, &["--connections-max", &MAX.to_string()]);
+    let cluster = Cluster::start_with_sockets(3, MAX);
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
     let node = &cluster.nodes[leader];
     // Each client waits a minute for an entry that does not come. Until the node has read the head
@@ -160,18 +160,20 @@ fn at_the_connection_limit_clients_get_503_and_peers_still_connect() {
     assert!(busy.len() >= MAX / 2, "{} were enough", busy.len());
     assert_eq!((refused.code(), refused.outcome()), ("overloaded".into(), "not_applied".into()));
     assert_eq!(refused.header("connection"), Some("close"), "{refused}");
-    // This is the first request that the follower forwards to the leader.
-    cluster.nodes[follower].send(&put("/v1/kv/k", "through another node")).expect_status(200);
+    // A delete may release a lock. It is the first request that the follower forwards.
+    let release = support::http::delete("/v1/kv/k?acks=all");
+    cluster.nodes[follower].send(&release).expect_status(200);
 }
 
 #[test]
 fn a_new_client_evicts_an_idle_one_even_while_a_reserved_permit_is_in_use() {
     const MAX: usize = 24;
-    let cluster = Cluster::start(1, &["--connections-max", &MAX.to_string()]);
+    let cluster = Cluster::start_with_sockets(1, MAX);
     let node = &cluster.nodes[0];
     let head = "PUT /v1/kv/k?timeout=1m HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\
                 Expect: 100-continue\r\n\r\n";
-    let mut clients = [(); MAX].map(|()| {
+    // An eighth of the sockets is reserved.
+    let mut clients = [(); MAX - MAX / 8].map(|()| {
         let mut busy = Connection::open(node.port).unwrap();
         busy.send(head.as_bytes()).unwrap();
         assert_eq!(busy.read_head().unwrap().status, 100);

@@ -151,10 +151,10 @@ fn a_watch_starts_at_the_requested_revision_or_is_canceled_if_it_is_compacted() 
     });
     assert_eq!((&line["events"], &line["header"]["revision"]), (&json!([event]), &json!(deleted)));
 
-    let short_history = Cluster::start(1, &["--changes-max-bytes", "1000000"]);
+    let short_history = Cluster::start(1, &support::cluster::LEAST_MEMORY);
     let node = &short_history.nodes[0];
-    for number in 0..5 {
-        node.send(&put(format!("/v1/kv/{number}"), "x".repeat(500_000))).expect_status(200);
+    for number in 0..9 {
+        node.send(&put(format!("/v1/kv/{number}"), "x".repeat(1_000_000))).expect_status(200);
         node.send(&put(format!("/v1/kv/{number}"), "y")).expect_status(200);
     }
     let watch = json!({"create_request": {"key": b64("0"), "start_revision": 1}});

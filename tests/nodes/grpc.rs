@@ -21,7 +21,7 @@ use bitacora::api::etcd::proto::{
     TxnResponse, UnlockRequest, WatchCancelRequest, WatchCreateRequest, WatchRequest,
     WatchResponse,
 };
-use support::cluster::{Cluster, Node, SLOW_ELECTIONS};
+use support::cluster::{Cluster, LEAST_MEMORY, Node, SLOW_ELECTIONS};
 use support::grpc::{Client, Stream};
 use support::http::{Connection, DEFAULT_TIMEOUT, delete, get, post};
 use support::process::Signal;
@@ -279,7 +279,7 @@ fn every_node_serves_a_response_that_is_too_large_to_forward() {
 
 #[test]
 fn a_full_node_raises_an_alarm_and_refuses_an_oversized_response() {
-    let cluster = Cluster::start(1, &["--state-max-bytes", "1048576"]);
+    let cluster = Cluster::start(1, &LEAST_MEMORY);
     let mut client = Client::connect(cluster.nodes[0].port);
     let alarms = |client: &mut Client, action| {
         let response = client.call::<AlarmResponse>(
@@ -290,11 +290,13 @@ fn a_full_node_raises_an_alarm_and_refuses_an_oversized_response() {
     };
     assert_eq!(alarms(&mut client, AlarmAction::Get), Ok(Vec::new()));
     assert_eq!(alarms(&mut client, AlarmAction::Activate).unwrap_err().0, 12);
-    set(&mut client, "a", &"x".repeat(1 << 20));
+    for key in 'a'..='p' {
+        set(&mut client, &key.to_string(), &"x".repeat(1 << 20));
+    }
     assert_eq!(alarms(&mut client, AlarmAction::Get), Ok(vec![AlarmType::Nospace.into()]));
     let often = txn_request(vec![range_op(range("a")); 100]);
     let refused = client.call::<TxnResponse>("KV/Txn", &often).unwrap_err();
-    assert!(refused.1.contains("more than 64 MiB"), "{refused:?}");
+    assert!(refused.1.contains("more than 9 MiB"), "{refused:?}");
     assert_eq!(client.call::<RangeResponse>("KV/Range", &range("a")).unwrap().count, 1);
 }
 
@@ -433,7 +435,7 @@ fn an_observer_of_an_election_gets_each_leader_and_each_of_its_values() {
 
 #[test]
 fn the_watches_of_all_streams_together_have_a_limit() {
-    let cluster = Cluster::start(1, &[]);
+    let cluster = Cluster::start(1, &LEAST_MEMORY);
     let mut client = Client::connect(cluster.nodes[0].port);
     let key = "k".repeat(4096);
     let (mut first, mut second) =
@@ -445,7 +447,8 @@ fn the_watches_of_all_streams_together_have_a_limit() {
         (0..10).filter(|_| first.next::<WatchResponse>().unwrap().canceled).count() > 0
     };
     assert!((0..399).find(is_refused).is_some());
-    assert!(watch(&mut second, &key, 0).cancel_reason.contains("too many watches"));
+    // The buffers of the last requests are free again, which is room for a few watches.
+    assert!((0..20).any(|_| watch(&mut second, &key, 0).cancel_reason.contains("too many")));
 }
 
 /// A raw HTTP/2 connection. A library would refuse to send these requests.
@@ -549,7 +552,7 @@ fn canceling_many_calls_at_once_does_not_close_the_connection() {
 
 #[test]
 fn hundreds_of_large_calls_on_one_connection_do_not_block_each_other() {
-    let cluster = Cluster::start(1, &[]);
+    let cluster = Cluster::start(1, &["--memory-max-bytes", "1677721600"]);
     let mut client = Client::connect(cluster.nodes[0].port);
     let mut refusals = |bytes| -> Vec<_> {
         // The node reads a call to its end. Without a key, it need not write anything.
@@ -561,11 +564,11 @@ fn hundreds_of_large_calls_on_one_connection_do_not_block_each_other() {
         calls.iter_mut().map(|call| call.next::<PutResponse>().unwrap_err()).collect()
     };
     let read = (3, "etcdserver: key is not provided".to_owned());
-    // Together they are more than `proposals_max_bytes`.
+    // Together they are more than the memory for requests.
     let too_many = refusals(400 << 10);
     assert!(too_many.contains(&read));
     for refusal in too_many {
-        assert!(refusal == read || refusal.1.contains("other large bodies"), "{refusal:?}");
+        assert!(refusal == read || refusal.1.contains("memory for requests"), "{refusal:?}");
     }
     assert_eq!(refusals(200 << 10), vec![read; 300]);
 }

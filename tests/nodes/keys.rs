@@ -75,15 +75,15 @@ fn keys_may_be_any_bytes_and_pagination_visits_all_of_them() {
 
 #[test]
 fn a_full_state_accepts_deletes_and_then_writes_again() {
-    let cluster = Cluster::start(3, &["--state-max-bytes", "1048576"]);
+    let cluster = Cluster::start(3, &support::cluster::LEAST_MEMORY);
     let node = &cluster.nodes[0];
-    // Three of them reach the limit, but do not take the reserve for keys with a lease.
-    let photo = vec![7; 349_600];
+    // Sixteen of them reach the limit, but do not take the reserve for keys with a lease.
+    let photo = vec![7; 1 << 20];
     let write = |number: u32| {
         let put = put(format!("/v1/kv/{number}"), photo.clone());
         put.header("Idempotency-Key", number.to_string())
     };
-    (0..3).for_each(|number| drop(node.send(&write(number)).expect_status(200)));
+    (0..16).for_each(|number| drop(node.send(&write(number)).expect_status(200)));
     assert_eq!(node.send(&write(2)).expect_status(200).field("repeated"), true);
     let refused = |request| {
         let response = node.send(&request).expect_status(507);
@@ -92,19 +92,19 @@ fn a_full_state_accepts_deletes_and_then_writes_again() {
             ("state_full".into(), "not_applied".into())
         );
     };
-    refused(put("/v1/kv/3", "x"));
+    refused(put("/v1/kv/16", "x"));
     // A worker that wants to free space needs a lock.
     node.send(&post("/v1/locks/jobs?ttl=10s", "")).expect_status(200);
     refused(put("/v1/kv/large?ttl=10s", vec![7; 5_000]));
-    let claim = |number| put(format!("/v1/kv/claim{number}?ttl=10s"), vec![7; 4_000]);
-    let claims: Vec<_> = (0..9).map(|number| node.send(&claim(number)).status).collect();
-    assert_eq!((claims[0], claims[8]), (200, 507), "{claims:?}");
+    let claim = |number| put(format!("/v1/kv/claim{number}?ttl=60s"), vec![7; 4_000]);
+    let claims: Vec<_> = (0..65).map(|number| node.send(&claim(number)).status).collect();
+    assert_eq!((claims[0], claims[64]), (200, 507), "{claims:?}");
     let doctor = node.send(&get("/v1/cluster/doctor")).expect_status(200);
     assert_eq!(doctor.field("findings")[0]["code"], "state_full", "{doctor}");
     assert_eq!(doctor.field("takes_writes"), false, "{doctor}");
     assert!(node.send(&get("/v1/cluster")).expect_status(200).field("may_fail").is_null());
     node.send(&delete("/v1/kv/0")).expect_status(200);
-    node.send(&put("/v1/kv/3", "x")).expect_status(200);
+    node.send(&put("/v1/kv/16", "x")).expect_status(200);
 }
 
 #[test]

@@ -385,7 +385,7 @@ fn the_journal_records_the_range_that_a_snapshot_skipped_jo1() {
     let mut cluster = legacy_cluster(&[
         ("BITACORA_SNAPSHOT_ENTRIES", "100"),
         ("BITACORA_LOG_KEEP_ENTRIES", "0"),
-        ("BITACORA_CHANGES_MAX_BYTES", "1048576"),
+        ("BITACORA_MEMORY_MAX_BYTES", "67108864"),
     ]);
     start_in_order([0, 1, 2], &mut cluster);
     assert_first_node_accepts_writes(&cluster);
@@ -394,7 +394,7 @@ fn the_journal_records_the_range_that_a_snapshot_skipped_jo1() {
     let leader = &cluster.nodes[0];
     eventually("the log is trimmed", WAIT_TIMEOUT, || {
         (0..50).for_each(|_| {
-            _ = leader.send(&put("/v1/kv/big", "v".repeat(20_000))).expect_status(200)
+            _ = leader.send(&put("/v1/kv/big", "v".repeat(200_000))).expect_status(200)
         });
         (leader.send(&get("/v1/log?from=20&limit=1")).status == 410).then_some(())
     });

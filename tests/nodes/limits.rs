@@ -14,18 +14,11 @@ use support::{WAIT_TIMEOUT, eventually};
 const LONG_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Options for a node with very small limits, and for a node with large limits.
-const SMALL: [(&str, &str); 3] = [
-    ("--segment-size-bytes", "65536"),
-    ("--body-max-bytes", "1000"),
-    ("--proposals-max-bytes", "1000"),
-];
-const LARGE: [(&str, &str); 3] = [
-    ("--segment-size-bytes", "33554432"),
-    ("--body-max-bytes", "8388608"),
-    ("--proposals-max-bytes", "67108864"),
-];
+const SMALL: [(&str, &str); 2] = [("--segment-size-bytes", "65536"), ("--body-max-bytes", "1000")];
+const LARGE: [(&str, &str); 2] =
+    [("--segment-size-bytes", "33554432"), ("--body-max-bytes", "8388608")];
 
-fn set_limits(node: &mut Node, options: [(&str, &str); 3]) {
+fn set_limits(node: &mut Node, options: [(&str, &str); 2]) {
     for (flag, value) in options {
         node.set_flag(flag, value);
     }
@@ -81,7 +74,7 @@ fn a_write_that_one_node_accepts_is_accepted_by_all_under_any_leader() {
             ("body_too_large", "not_applied")
         );
         let detail = refused.field("detail").to_string();
-        assert!(detail.contains("node3 accepts at most 1000 bytes (body_max_bytes)"), "{detail}");
+        assert!(detail.contains("node3 accepts at most 1000 bytes (body_max_bytes"), "{detail}");
     }
     cluster.wait_all_caught_up();
     for node in &cluster.nodes {

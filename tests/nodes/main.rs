@@ -52,6 +52,7 @@ mod slow_disk;
 mod streams;
 #[path = "../support/mod.rs"]
 mod support;
+mod tenants;
 mod torture;
 mod traces;
 mod txns;

@@ -108,7 +108,6 @@ fn requests_are_counted_on_the_node_that_decides_them() {
     assert_eq!(metric("reads_total", "consistency=\"linearizable\",result=\"not_found\""), 3.0);
     assert!(metric("read_barrier_duration_seconds_count", "") >= 9.0);
     assert_eq!(metric("proposals_pending", ""), 0.0);
-    assert_eq!(metric("proposals_pending_bytes", ""), 0.0);
     assert!(metric("http_received_bytes_total", "") > 1000.0);
     assert!(metric("http_sent_bytes_total", "") > 1000.0);
     assert_eq!(metric("cluster_members", "role=\"voter\""), 3.0);

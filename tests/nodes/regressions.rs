@@ -572,8 +572,8 @@ fn assert_stops_promptly(node: &mut Node) {
 #[cfg(target_os = "linux")]
 #[test]
 fn connections_with_incomplete_headers_count_toward_the_limit() {
-    const MAX: usize = 50;
-    let cluster = Cluster::start(1, &["--connections-max", &MAX.to_string()]);
+    const MAX: usize = 52;
+    let cluster = Cluster::start_with_sockets(1, MAX);
     let node = &cluster.nodes[0];
     let sockets = || {
         let files = std::fs::read_dir(format!("/proc/{}/fd", node.pid())).unwrap();

@@ -30,7 +30,7 @@ const TOKENS: [(&str, &str); 7] = [
     ("administrator", r#""admin":true"#),
 ];
 /// Which of these tokens an endpoint accepts. An endpoint that is not here is for administrators.
-const ALLOWED_TOKENS: [(&str, &[&str]); 7] = [
+const ALLOWED_TOKENS: [(&str, &[&str]); 8] = [
     (
         "reader both all",
         &[
@@ -53,12 +53,21 @@ const ALLOWED_TOKENS: [(&str, &[&str]); 7] = [
         ],
     ),
     ("both", &["POST /v1/kv/{key}", "POST /v1/txn", "POST /v1/locks/{key}"]),
-    // Leases and ids belong to no key. The token must be able to write any.
+    // Leases and ids belong to no key. The token must be able to write any. Each line of a
+    // stream is allowed or refused by itself.
     (
         "other writer both",
-        &["POST /v1/leases", "DELETE /v1/leases/{lease}", "POST /v1/writes/{id}/cancel"],
+        &[
+            "POST /v1/leases",
+            "DELETE /v1/leases/{lease}",
+            "POST /v1/leases/{lease}/keepalive",
+            "POST /v1/writes/{id}/cancel",
+            "POST /v1/stream",
+        ],
     ),
-    ("all", &["GET /v1/log", "GET /v1/leases", "GET /v1/leases/{lease}"]),
+    ("all", &["GET /v1/log", "GET /v1/leases"]),
+    // Each token has its own write ids, and may see its own leases.
+    ("other reader writer both all", &["GET /v1/writes/{id}", "GET /v1/leases/{lease}"]),
     (
         "metrics",
         &[
@@ -72,16 +81,7 @@ const ALLOWED_TOKENS: [(&str, &[&str]); 7] = [
             "GET /v1/cluster/doctor",
         ],
     ),
-    // Each line of a stream is allowed or refused by itself.
-    (
-        "other reader writer both all metrics",
-        &[
-            "GET /v1/token",
-            "GET /v1/writes/{id}",
-            "POST /v1/stream",
-            "POST /v1/leases/{lease}/keepalive",
-        ],
-    ),
+    ("other reader writer both all metrics", &["GET /v1/token"]),
 ];
 /// The query and the body of requests for which the description has no example.
 const EXAMPLES: [(&str, &str, &str); 7] = [
@@ -147,7 +147,7 @@ fn expected_refusal(endpoint: &Endpoint, token: &str) -> Option<u16> {
 }
 
 /// Creates a token, and returns its text.
-fn create_token(node: &Node, name: &str, rights: &str) -> String {
+pub fn create_token(node: &Node, name: &str, rights: &str) -> String {
     let created = node.send(&post("/v1/tokens", format!(r#"{{"name":"{name}",{rights}}}"#)));
     created.expect_status(200).field("token").as_str().unwrap().to_owned()
 }

@@ -217,7 +217,7 @@ fn start_three_with(
         let mut config = Config::new(node);
         config.timing.election_timeout_min = Duration::from_millis(min);
         config.timing.election_timeout_max = Duration::from_millis(max);
-        config.limits.proposals_max_bytes = IN_FLIGHT_MAX_BYTES;
+        config.limits.backlog_max_bytes = IN_FLIGHT_MAX_BYTES;
         change(&mut config);
         config
     };
@@ -354,7 +354,7 @@ fn a_follower_whose_own_disk_is_behind_still_forwards_writes() {
     const LIMIT: usize = 1 << 20;
     let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
     let nodes = start_three_with(dir.path(), &ports, SLOW_ELECTIONS_MS, |config| {
-        config.limits.proposals_max_bytes = LIMIT as u64;
+        config.limits.backlog_max_bytes = LIMIT as u64;
     });
     let leader = eventually("a node leads", WAIT_TIMEOUT, || {
         nodes.iter().position(InProcessNode::is_leader)

@@ -226,16 +226,16 @@ fn a_saturating_stream_and_other_writes_do_not_starve_each_other() {
 #[test]
 fn a_hung_leader_leaves_only_a_few_streams_with_unknown_outcomes() {
     const STREAMS: usize = 16;
-    const AT_THE_LEADER: usize = 4;
-    let mut cluster =
-        Cluster::start(3, &[&["--connections-max", "64"], &FAST_ELECTIONS[..]].concat());
+    // A client has 16 MiB of requests in flight.
+    const AT_THE_LEADER: usize = 11;
+    let mut cluster = Cluster::start(3, &FAST_ELECTIONS);
     let leader = cluster.leader();
     // One follower becomes the leader, the other forwards to it.
     let followers = cluster.followers();
     let mut streams: Vec<Vec<WriteStream>> = followers
         .iter()
         .map(|node| {
-            let open = |_| WriteStream::open(&cluster.nodes[*node], "?timeout=10s");
+            let open = |_| WriteStream::open(&cluster.nodes[*node], "?timeout=20s");
             (0..STREAMS).map(open).collect()
         })
         .collect();
@@ -245,7 +245,7 @@ fn a_hung_leader_leaves_only_a_few_streams_with_unknown_outcomes() {
     }
     cluster.nodes[leader].pause();
     for stream in streams.iter_mut().flatten() {
-        stream.send(&line("after", "x")).unwrap();
+        stream.send(&line("after", &"x".repeat(1_500_000))).unwrap();
     }
     for node_streams in &mut streams {
         let responses: Vec<Json> =

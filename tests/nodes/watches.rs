@@ -136,10 +136,15 @@ fn historical_reads_work_on_every_node_after_a_snapshot_and_restart() {
 
 #[test]
 fn compacted_history_returns_410_with_the_first_available_index() {
-    let cluster = Cluster::start(1, &["--changes-max-bytes", "0"]);
+    let cluster = Cluster::start(1, &support::cluster::LEAST_MEMORY);
     let node = &cluster.nodes[0];
-    let index =
-        node.send(&put("/v1/kv/a", "1")).expect_status(200).field("index").as_u64().unwrap();
+    // The old values of one entry exceed the whole history.
+    for number in 0..9 {
+        node.send(&put(format!("/v1/kv/big/{number}"), vec![7; 1 << 20])).expect_status(200);
+    }
+    let txn = json!({"then": [{"op": "delete", "prefix": "big/"}, {"key": "a", "value": "1"}]});
+    let written = node.send(&post("/v1/txn", txn.to_string())).expect_status(200);
+    let index = written.field("index").as_u64().unwrap();
     let gone = node.send(&get(format!("/v1/watch?from={index}"))).expect_status(410);
     assert_eq!(
         (gone.code().as_str(), gone.field("first_index")),

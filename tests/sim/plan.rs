@@ -272,7 +272,9 @@ impl Plan {
         config.log.changes_max_bytes = self.changes_max_bytes;
         config.log.disk_reserve_bytes = self.segment_bytes * 2;
         config.limits.body_max_bytes = 1024;
-        config.limits.state_max_bytes = self.state_max_bytes;
+        if self.state_max_bytes > 0 {
+            config.limits.state_max_bytes = self.state_max_bytes;
+        }
         config.limits.drain_timeout = ms(500);
         config.security.secret_file = self.has_secret.then(|| secret_rotation::FILE.into());
         config.journal = self.is_legacy_mode.then(|| crate::legacy_mode::JOURNAL_PATH.into());

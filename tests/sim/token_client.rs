@@ -86,6 +86,7 @@ impl TokenClient {
             }
         }
         self.write_outside_prefix(&round).await;
+        self.use_foreign_names(&round).await;
         let clients = self.clients.clone();
         let mut random = StdRng::seed_from_u64(self.random.random());
         let path = format!("/v1/tokens/{name}?timeout=900ms");
@@ -143,7 +144,7 @@ impl TokenClient {
     async fn write(&mut self, round: &mut TokenRound) -> u16 {
         self.writes += 1;
         let key = format!("{}{}", round.prefix, self.writes);
-        let (status, reply) = self.put(&key, &round.token).await;
+        let (status, reply) = self.put(&format!("{key}?"), &round.token).await;
         match status {
             200 => round.acknowledged.push(reply["index"].as_u64().unwrap()),
             // With another outcome, an earlier leader may have done it.
@@ -158,15 +159,35 @@ impl TokenClient {
 
     /// Writes a key that is not for this token.
     async fn write_outside_prefix(&mut self, round: &TokenRound) {
-        let (status, reply) = self.put("visited", &round.token).await;
+        let (status, reply) = self.put("visited?", &round.token).await;
         if !matches!(status, 0 | 403 | 500 | 503 | 504 | 507) {
             self.report_violation(format!("a write of another key got {status} {reply}"));
         }
     }
 
-    async fn put(&mut self, key: &str, token: &str) -> (u16, Value) {
+    /// Uses a lease and a write id of the administrator.
+    async fn use_foreign_names(&mut self, round: &TokenRound) {
+        let id = format!("host-{:x}", self.random.random::<u64>());
+        let grant = Request::post("/v1/leases?timeout=900ms").header("idempotency-key", &id);
+        let grant = grant.body(Bytes::from_static(br#"{"ttl":"20s"}"#)).unwrap();
+        let (200, granted) = self.send_once(grant).await else { return };
+        let (key, lease) = (format!("{}own", round.prefix), granted["lease"].as_str().unwrap());
+        if let (200, reply) = self.put(&format!("{key}?lease={lease}&"), &round.token).await {
+            self.report_violation(format!("a key was attached to a foreign lease: {reply}"));
+        }
+        if let (422, reply) = self.put_with_id(&format!("{key}?"), &round.token, id).await {
+            self.report_violation(format!("a foreign write id has blocked a write: {reply}"));
+        }
+    }
+
+    /// `target` is a key, and the beginning of a query.
+    async fn put(&mut self, target: &str, token: &str) -> (u16, Value) {
         let id = format!("visit-{:x}", self.random.random::<u64>());
-        let request = Request::put(format!("/v1/kv/{key}?timeout=900ms"))
+        self.put_with_id(target, token, id).await
+    }
+
+    async fn put_with_id(&mut self, target: &str, token: &str, id: String) -> (u16, Value) {
+        let request = Request::put(format!("/v1/kv/{target}timeout=900ms"))
             .header(header::AUTHORIZATION, format!("Bearer {token}"))
             .header("idempotency-key", id)
             .body(Bytes::from_static(b"x"))

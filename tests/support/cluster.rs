@@ -16,6 +16,8 @@ use super::{BITACORA, WAIT_TIMEOUT, eventually};
 /// machine. Every test cluster uses these timeouts unless its flags set others.
 pub const SLOW_ELECTIONS: [&str; 4] =
     ["--election-timeout-min-ms", "3000", "--election-timeout-max-ms", "6000"];
+/// The least memory: 16 MiB for the state, 12.8 MiB for requests, and 8 MiB for the history.
+pub const LEAST_MEMORY: [&str; 2] = ["--memory-max-bytes", "67108864"];
 /// The default election timeouts, for tests in which the leader hangs, is partitioned or loses its
 /// majority, and the cluster must notice soon. If the machine pauses for a second, an election may
 /// start.
@@ -284,6 +286,19 @@ impl Cluster {
         let timers = if sets_timers || count == 1 { &[][..] } else { &SLOW_ELECTIONS };
         let mut cluster = Self::unstarted(count, &[flags, timers].concat());
         cluster.nodes.iter_mut().for_each(Node::start);
+        cluster.wait_until_ready();
+        cluster
+    }
+
+    /// Starts nodes whose limit on open files leaves them this many sockets, a multiple of seven
+    /// less 256.
+    pub fn start_with_sockets(count: usize, sockets: usize) -> Self {
+        let script = format!("ulimit -n {} && exec \"$@\"", (sockets + 256) / 7 * 8);
+        // Only the limit may close idle connections, however slowly the node accepts them.
+        let mut cluster = Self::unstarted(count, &["--header-timeout-ms", "60000"]);
+        for node in &mut cluster.nodes {
+            node.start_with_wrapper(&["sh", "-c", &script, "sh"]);
+        }
         cluster.wait_until_ready();
         cluster
     }

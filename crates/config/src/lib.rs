@@ -73,6 +73,18 @@ impl Config {
         }
     }
 
+    /// Sets `memory_max_bytes` and its parts. The rest, about a third, is for the versions of
+    /// keys that a snapshot keeps while it is written, and for the allocator.
+    pub fn divide_memory(&mut self, total_bytes: u64) {
+        let (log, limits) = (LogConfig::default(), LimitsConfig::default());
+        self.limits.memory_max_bytes = total_bytes;
+        self.limits.state_max_bytes = total_bytes / 4;
+        self.limits.requests_max_bytes = total_bytes / 5;
+        self.limits.backlog_max_bytes = limits.backlog_max_bytes.min(total_bytes / 16);
+        self.log.changes_max_bytes = log.changes_max_bytes.min(total_bytes / 8);
+        self.log.cache_bytes = log.cache_bytes.min(total_bytes / 32);
+    }
+
     /// The options of which only the leader's value applies, with their values.
     pub fn leader_decided_options(&self) -> BTreeMap<String, String> {
         let BackupConfig { dir, interval, kept } = &self.backups;
@@ -83,7 +95,7 @@ impl Config {
             ("backup_dir", dir),
             ("backup_interval_ms", interval.as_millis().to_string()),
             ("backups_kept", kept.to_string()),
-            ("state_max_bytes", self.limits.state_max_bytes.to_string()),
+            ("memory_max_bytes", self.limits.memory_max_bytes.to_string()),
             ("MIN_CONFIRMACIONES_REQUERIDAS", confirmations.to_string()),
         ];
         all.map(|(name, value)| (name.to_owned(), value)).into()
@@ -177,13 +189,14 @@ pub struct TimingConfig {
 #[expect(missing_docs, reason = "the table of options explains the fields")]
 pub struct LogConfig {
     pub segment_size_bytes: u64,
-    /// `log_cache_bytes`.
+    /// The cache of recent entries, a part of `memory_max_bytes`.
     pub cache_bytes: u64,
     pub snapshot_entries: u64,
     pub snapshot_log_bytes: u64,
     /// `log_keep_entries`.
     pub keep_entries: u64,
     pub disk_reserve_bytes: u64,
+    /// The history, a part of `memory_max_bytes`.
     pub changes_max_bytes: u64,
 }
 
@@ -192,10 +205,14 @@ pub struct LogConfig {
 #[expect(missing_docs, reason = "the table of options explains the fields")]
 pub struct LimitsConfig {
     pub body_max_bytes: u64,
+    /// 0 until [`Config::divide_memory`] is called, unless the option is set.
+    pub memory_max_bytes: u64,
+    /// The state, a part of `memory_max_bytes`.
     pub state_max_bytes: u64,
-    pub connections_max: u64,
-    pub proposals_max: u64,
-    pub proposals_max_bytes: u64,
+    /// Connections and requests, a part of `memory_max_bytes`.
+    pub requests_max_bytes: u64,
+    /// Entries that wait for disks, a part of `memory_max_bytes`.
+    pub backlog_max_bytes: u64,
     pub header_timeout: Duration,
     pub request_timeout: Duration,
     pub drain_timeout: Duration,
@@ -307,10 +324,10 @@ impl Default for LimitsConfig {
     fn default() -> Self {
         Self {
             body_max_bytes: 3 << 20,
-            state_max_bytes: 0,
-            connections_max: 4096,
-            proposals_max: 4096,
-            proposals_max_bytes: 64 << 20,
+            memory_max_bytes: 0,
+            state_max_bytes: 1 << 30,
+            requests_max_bytes: 1 << 30,
+            backlog_max_bytes: 64 << 20,
             header_timeout: Duration::from_secs(10),
             request_timeout: Duration::from_secs(5),
             drain_timeout: Duration::from_secs(10),
@@ -333,6 +350,9 @@ impl Default for TelemetryConfig {
         }
     }
 }
+
+/// Minimum of `memory_max_bytes`.
+pub const MEMORY_MIN_BYTES: u64 = 64 << 20;
 
 /// Maximum of `body_max_bytes`.
 pub const BODY_MAX_BYTES: u64 = 64 << 20;

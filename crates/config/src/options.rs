@@ -190,10 +190,6 @@ pub const OPTIONS: &[OptionSpec] = &[
     row("segment_size_bytes", "33554432", "bytes",
         Number(64 << 10, 1 << 30, |draft, n| draft.log.segment_size_bytes = n),
         "Size of a log segment. Segments are preallocated. A larger entry gets its own segment."),
-    row("log_cache_bytes", "16777216", "bytes",
-        Number(1, 64 << 30, |draft, n| draft.log.cache_bytes = n),
-        "Size of the in-memory cache of recent log entries. Followers and readers of the log get \
-         these entries without a disk read."),
     row("snapshot_entries", "100000", "entries",
         Number(1, u64::MAX, |draft, n| draft.log.snapshot_entries = n),
         "Take a snapshot after this many entries since the last one. If a snapshot took long, the \
@@ -205,11 +201,6 @@ pub const OPTIONS: &[OptionSpec] = &[
         Number(0, u64::MAX, |draft, n| draft.log.keep_entries = n),
         "Number of entries to retain before the last snapshot, for readers of the log and for slow \
          followers. A follower that needs older entries receives the snapshot instead."),
-    row("changes_max_bytes", "268435456", "bytes",
-        Number(0, 64 << 30, |draft, n| draft.log.changes_max_bytes = n),
-        "Memory for recent changes of keys. Watches, histories and reads at an old index need \
-         them. Snapshots contain them too. They take at most an eighth of the memory, and of the \
-         free disk space."),
     row("disk_reserve_bytes", "67108864", "bytes",
         Number(0, u64::MAX, |draft, n| draft.log.disk_reserve_bytes = n),
         "Free disk space to keep in reserve. With less free space, writes are refused with 507 \
@@ -217,27 +208,13 @@ pub const OPTIONS: &[OptionSpec] = &[
          more."),
     row("body_max_bytes", "3145728", "bytes",
         Number(1, BODY_MAX_BYTES, |draft, n| draft.limits.body_max_bytes = n),
-        "Maximum size of a client's request body."),
-    row("state_max_bytes", "0", "bytes",
-        Number(0, u64::MAX, |draft, n| draft.limits.state_max_bytes = n),
-        "Maximum size of all keys and values, with 192 bytes more for each key and lease. At the \
-         limit, writes are refused with 507 until keys are deleted; locks and other \
-         small keys with a lease may take 1/64 more. A node needs this much memory, \
-         and three times changes_max_bytes. 0: the largest power of two that is at most 30 % of \
-         the memory, and at most 8 GiB."),
-    row("connections_max", "4096", "connections",
-        Number(1, 1_000_000, |draft, n| draft.limits.connections_max = n),
-        "Maximum number of open connections. At the limit, a new connection replaces the one that \
-         has been idle longest. The limit is lower if the system allows fewer open files."),
-    row("proposals_max", "4096", "writes",
-        Number(1, 1_000_000, |draft, n| draft.limits.proposals_max = n),
-        "Maximum number of in-flight writes on this node. Further writes are refused with 503. \
-         Streams may have half as many in addition, and wait instead."),
-    row("proposals_max_bytes", "67108864", "bytes",
-        Number(1, 64 << 30, |draft, n| draft.limits.proposals_max_bytes = n),
-        "Maximum total size of the in-flight writes on this node. Further writes are refused \
-         with 503. A leader refuses all writes while this many bytes wait for the disk. Streams \
-         may have half as many in addition, and wait instead."),
+        "Maximum size of a client's request body. It is also limited to 4 % of memory_max_bytes."),
+    row("memory_max_bytes", "0", "bytes",
+        Number(0, u64::MAX, |draft, n| draft.limits.memory_max_bytes = n),
+        "Memory of this node. Keys and values may take a quarter of it, with 192 bytes more for \
+         each key and lease; then writes are refused with 507 until keys are deleted. Connections \
+         and requests may take a fifth, and the history an eighth, up to 256 MiB. 0: the \
+         memory limit of the node's cgroup, or without one 30 % of the machine's memory."),
     row("http_threads", "0", "threads", Number(0, 64, |draft, n| draft.http_threads = n),
         "Number of threads that serve client connections. 0: the number of cores minus two; \
          with one or two cores, the main thread serves all connections."),

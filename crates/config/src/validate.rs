@@ -13,11 +13,8 @@ use bitacora_types::{NodeName, NodeUrl};
 use super::options::{ConfigDraft, OPTIONS};
 use super::{
     Bootstrap, Config, DEFAULT_DATA_DIR, DEFAULT_LISTEN, DEFAULT_NODE_NAME, InsecureMode,
-    LogLanguage, NodeConfig, SecurityConfig, TelemetryConfig,
+    LogLanguage, MEMORY_MIN_BYTES, NodeConfig, SecurityConfig, TelemetryConfig,
 };
-
-/// The smallest `state_max_bytes`, besides 0.
-const STATE_MIN_BYTES: u64 = 1 << 20;
 
 /// All errors in a configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -152,14 +149,9 @@ impl Validator {
     }
 
     fn check_sizes(&mut self) {
-        let body = self.draft.limits.body_max_bytes;
-        let in_flight = self.draft.limits.proposals_max_bytes;
-        self.require(in_flight >= body, &["proposals_max_bytes", "body_max_bytes"], || {
-            format!("expected at least body_max_bytes, which is {body}; found {in_flight}")
-        });
-        let state = self.draft.limits.state_max_bytes;
-        self.require(state == 0 || state >= STATE_MIN_BYTES, &["state_max_bytes"], || {
-            format!("expected 0 or at least {STATE_MIN_BYTES}, found {state}")
+        let memory = self.draft.limits.memory_max_bytes;
+        self.require(memory == 0 || memory >= MEMORY_MIN_BYTES, &["memory_max_bytes"], || {
+            format!("expected 0 or at least {MEMORY_MIN_BYTES}, found {memory}")
         });
     }
 

@@ -4,6 +4,7 @@
 //! fault injection.
 
 use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::process::{Pid, Resource, Signal};
@@ -97,21 +98,46 @@ pub fn raise_open_files_limit() -> u64 {
     limit.current = Some(max);
     // If this fails, the old limit remains.
     let _ = rustix::process::setrlimit(Resource::Nofile, limit);
+    open_files_limit()
+}
+
+/// The limit on the open files of this process.
+pub fn open_files_limit() -> u64 {
     rustix::process::getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Memory of this machine, or of this container if that is less, in bytes. `None` if it is not
-/// known: on systems other than Linux.
-pub fn memory_limit_bytes() -> Option<u64> {
-    let read = |path: &str| std::fs::read_to_string(path).ok();
-    // The limits of cgroups of version 2 and 1. Without a limit, the first file contains a word.
-    let limits = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
-    let limits = limits.into_iter().filter_map(|path| read(path)?.trim().parse().ok());
-    let machine = read("/proc/meminfo").and_then(|text| {
-        let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-        total.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
-    });
-    limits.chain(machine).min()
+/// Memory of this machine in bytes. `None` on systems other than Linux.
+pub fn machine_memory_bytes() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    total.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
+}
+
+/// The lowest memory limit of this process's cgroup and its ancestors, in bytes. `None` if there is
+/// none below the memory of the machine.
+pub fn cgroup_memory_limit_bytes() -> Option<u64> {
+    let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
+    // Without a limit, version 2 has a word in the file, and version 1 a huge number.
+    let read = |file| std::fs::read_to_string(file).ok()?.trim().parse::<u64>().ok();
+    let limit = memory_limit_files(&groups).into_iter().filter_map(read).min()?;
+    (limit < machine_memory_bytes()?).then_some(limit)
+}
+
+/// The files that may have a limit, for the lines of `/proc/self/cgroup`: see cgroups(7).
+fn memory_limit_files(groups: &str) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for (controllers, group) in
+        groups.lines().filter_map(|it| it.split_once(':')?.1.split_once(':'))
+    {
+        let (root, name) = match controllers {
+            "" => ("/sys/fs/cgroup", "memory.max"),
+            "memory" => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+            _ => continue,
+        };
+        let groups = Path::new(group.trim_start_matches('/')).ancestors();
+        files.extend(groups.map(|group| Path::new(root).join(group).join(name)));
+    }
+    files
 }
 
 /// How many cores this process may use. Limits of containers count.
@@ -272,9 +298,9 @@ mod tests {
     #[cfg(target_os = "linux")]
     fn the_memory_of_the_machine_is_known() {
         assert!(
-            memory_limit_bytes().is_some_and(|bytes| bytes > 64 << 20),
+            machine_memory_bytes().is_some_and(|bytes| bytes > 64 << 20),
             "{:?}",
-            memory_limit_bytes()
+            machine_memory_bytes()
         );
     }
 

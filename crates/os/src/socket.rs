@@ -18,6 +18,13 @@ pub fn enable_keepalive(socket: impl AsFd) -> io::Result<()> {
     SockRef::from(&socket).set_tcp_keepalive(&keepalive)
 }
 
+/// Limits what the kernel queues for a peer that does not read, which is 4 MiB by default and
+/// counts against the cgroup. Bytes in flight are not limited. Accepted connections inherit this.
+#[cfg(target_os = "linux")]
+pub fn limit_unsent_bytes(socket: impl AsFd) -> io::Result<()> {
+    SockRef::from(&socket).set_tcp_notsent_lowat(64 << 10)
+}
+
 /// Sends as many bytes as fit into the send buffer. tokio tries this only after the peer has
 /// drained about a third of that buffer, which is megabytes.
 pub fn send_nonblocking(socket: impl AsFd, bytes: &[u8]) -> io::Result<usize> {

@@ -120,6 +120,8 @@ impl Pool {
     }
 
     fn build(&self) -> reqwest::Result<Client> {
+        // Admission control counts only the connections that are in use.
+        let idle_max = bitacora_os::process::open_files_limit() / 16;
         let builder = Client::builder()
             .http1_only()
             .no_proxy()
@@ -129,6 +131,7 @@ impl Pool {
             .redirect(reqwest::redirect::Policy::none())
             .retry(reqwest::retry::never())
             .pool_idle_timeout(IDLE_TIMEOUT)
+            .pool_max_idle_per_host(usize::try_from(idle_max).unwrap_or(usize::MAX))
             .connect_timeout(CONNECT_TIMEOUT);
         #[cfg(target_os = "linux")]
         let builder = builder.tcp_user_timeout(self.limits.tcp_user_timeout);

@@ -4,32 +4,37 @@
 //! and each retry gets the outcome of the first attempt.
 //!
 //! # Invariants
-//! - WR1 Each id has at most one write. The limits depend only on the entries before, so all nodes
-//!   remember the same writes.
-//! - WR2 The record of an applied write is evicted only by newer writes with an id, never because
-//!   of the size of their results.
+//! - WR1 Each owner has at most one write for each id. The limits depend only on the entries
+//!   before, so all nodes remember the same writes.
+//! - WR2 The record of a write is evicted only by newer writes with an id, never because of the
+//!   size of their results.
+//! - WR3 For an hour, a record is evicted only if no other owner has more records than its own.
 
 use bitacora_types::{Index, Position, WriteId};
 use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::kv::StateView;
-use crate::command::txn::{TxnOpResult, TxnResult};
+use super::kv::{ChangeSource, StateView};
+use crate::Owner;
+use crate::command::txn::{TxnError, TxnOpResult, TxnResult};
 use crate::command::{Outcome, decode_outcome, encode_outcome};
 
-/// Maximum number of recorded writes. Beyond it, the oldest one is evicted.
+/// Maximum number of recorded writes of all owners together.
 pub const DEDUP_WRITES_MAX: usize = 100_000;
-/// Maximum bytes of their ids and outcomes. Then the oldest results of transactions are evicted.
-const DEDUP_MAX_BYTES: u64 = 64 << 20;
-/// Only transactions have longer outcomes: they return values, or name a key. Even the largest
-/// number of shorter ones stays below the limit.
+/// Maximum bytes of their long outcomes. Then the owner with the most bytes loses its oldest ones.
+const LONG_OUTCOMES_MAX_BYTES: u64 = 16 << 20;
+/// Only transactions have longer outcomes: they return values, or name a key.
 const SHORT_OUTCOME_BYTES: usize = 32;
+/// WR3. Without an age, owners that no longer write would keep their share of the table for ever.
+const PROTECTED_MS: u64 = 3_600_000;
 
 /// A write that was applied, or cancelled before it arrived.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteRecord {
     /// Its entry.
     pub position: Position,
+    /// The wall clock in that entry, in milliseconds since 1970.
+    pub wall_unix_ms: u64,
     /// The hash of its command. Another write must not use the same id.
     pub command_hash: u128,
     /// The outcome, encoded.
@@ -47,29 +52,50 @@ impl WriteRecord {
 /// The recent writes that have an id.
 #[derive(Debug, Clone, Default)]
 pub(super) struct DedupTable {
-    by_id: OrdMap<WriteId, WriteRecord>,
-    /// The oldest one is first.
-    ids: OrdMap<Index, WriteId>,
-    /// Those with a long outcome.
-    long_outcomes: OrdSet<Index>,
+    namespaces: OrdMap<Owner, Namespace>,
+    /// The owners by their number of records, their bytes of long outcomes, and their oldest write.
+    rankings: [OrdSet<(u64, Owner)>; 3],
+    len: usize,
+    long_bytes: u64,
     /// Sum of the lengths of all ids and outcomes.
     content_bytes: u64,
     /// Wrapping sum of the hashes of all writes.
     digest_sum: u128,
 }
 
+/// The writes of one owner.
+#[derive(Debug, Clone, Default)]
+struct Namespace {
+    by_id: OrdMap<WriteId, WriteRecord>,
+    /// The oldest one is first.
+    ids: OrdMap<Index, WriteId>,
+    /// Those with a long outcome.
+    long_outcomes: OrdSet<Index>,
+    long_bytes: u64,
+}
+
+impl Namespace {
+    /// Its keys in [`DedupTable::rankings`]; `None` if it is empty.
+    fn ranks(&self) -> Option<[u64; 3]> {
+        let (oldest, _) = self.ids.get_min()?;
+        Some([self.ids.len() as u64, self.long_bytes, oldest.get()])
+    }
+}
+
 impl DedupTable {
-    pub(super) fn get(&self, id: &WriteId) -> Option<&WriteRecord> {
-        self.by_id.get(id)
+    pub(super) fn get(&self, owner: Owner, id: &WriteId) -> Option<&WriteRecord> {
+        self.namespaces.get(&owner)?.by_id.get(id)
     }
 
     pub(super) fn len(&self) -> usize {
-        self.by_id.len()
+        self.len
     }
 
-    /// In the order in which they were applied.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&WriteId, &WriteRecord)> {
-        self.ids.values().filter_map(|id| Some((id, self.by_id.get(id)?)))
+    /// By owner, and then in the order in which they were applied.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (Owner, &WriteId, &WriteRecord)> {
+        self.namespaces.iter().flat_map(|(owner, writes)| {
+            writes.ids.values().filter_map(|id| Some((*owner, id, writes.by_id.get(id)?)))
+        })
     }
 
     /// Sum of the lengths of all ids and outcomes.
@@ -82,8 +108,13 @@ impl DedupTable {
     }
 
     /// The outcome for a retry of a write; `None` if the write is new.
-    pub(super) fn duplicate_outcome(&self, id: &WriteId, command_hash: u128) -> Option<Outcome> {
-        let record = self.get(id)?;
+    pub(super) fn duplicate_outcome(
+        &self,
+        owner: Owner,
+        id: &WriteId,
+        command_hash: u128,
+    ) -> Option<Outcome> {
+        let record = self.get(owner, id)?;
         Some(match record.outcome() {
             Outcome::Cancelled => Outcome::Cancelled,
             _ if record.command_hash != command_hash => Outcome::WriteIdConflict,
@@ -91,80 +122,134 @@ impl DedupTable {
         })
     }
 
-    /// Records a write, and evicts old ones if there are too many.
-    pub(super) fn insert_and_evict(
-        &mut self,
-        id: &WriteId,
-        position: Position,
-        command_hash: u128,
-        outcome: &Outcome,
-    ) {
-        let outcome = encode_outcome(outcome).into();
-        self.insert(id.clone(), WriteRecord { position, command_hash, outcome });
-        while self.len() > DEDUP_WRITES_MAX
-            && let Some((oldest, _)) = self.ids.get_min().cloned()
+    /// Enforces the limits.
+    fn evict(&mut self, now_unix_ms: u64) {
+        while self.len > DEDUP_WRITES_MAX
+            && let Some((owner, index)) = self.next_to_evict(now_unix_ms)
         {
-            self.remove(oldest);
+            self.remove(owner, index);
         }
-        while self.content_bytes > DEDUP_MAX_BYTES
-            && let Some(oldest) = self.long_outcomes.get_min().copied()
+        while self.long_bytes > LONG_OUTCOMES_MAX_BYTES
+            && let [_, by_long_bytes, _] = &self.rankings
+            && let Some((_, owner)) = by_long_bytes.get_max()
+            && let Some(index) =
+                self.namespaces.get(owner).and_then(|it| it.long_outcomes.get_min())
         {
-            self.evict_results(oldest);
+            self.evict_details(*owner, *index);
         }
     }
 
-    /// Evicts the results of a transaction. If it changed nothing, evicts its whole record.
-    fn evict_results(&mut self, index: Index) {
-        let Some((id, record)) = self.remove(index) else { return };
-        if let Outcome::Txn(TxnResult { succeeded, .. }) = record.outcome() {
-            let result = TxnResult { succeeded, results: vec![TxnOpResult::Evicted] };
-            let outcome = encode_outcome(&Outcome::Txn(result)).into();
-            self.insert(id, WriteRecord { outcome, ..record });
-        }
+    /// WR3.
+    fn next_to_evict(&self, now_unix_ms: u64) -> Option<(Owner, Index)> {
+        let oldest = |(_, owner): &(u64, Owner)| {
+            let writes = self.namespaces.get(owner)?;
+            Some((*owner, writes.by_id.get(&writes.ids.get_min()?.1)?))
+        };
+        let is_unprotected = |(_, record): &(Owner, &WriteRecord)| {
+            now_unix_ms.saturating_sub(record.wall_unix_ms) >= PROTECTED_MS
+        };
+        let [by_len, _, by_oldest] = &self.rankings;
+        let unprotected = by_oldest.get_min().and_then(oldest).filter(is_unprotected);
+        let (owner, record) = unprotected.or_else(|| by_len.get_max().and_then(oldest))?;
+        Some((owner, record.position.index))
     }
 
-    fn remove(&mut self, index: Index) -> Option<(WriteId, WriteRecord)> {
-        let id = self.ids.remove(&index)?;
-        self.long_outcomes.remove(&index);
-        let record = self.by_id.remove(&id)?;
+    /// Keeps only whether a transaction was applied, and which branch it took (WR2).
+    fn evict_details(&mut self, owner: Owner, index: Index) {
+        let Some((id, record)) = self.remove(owner, index) else { return };
+        let outcome = match record.outcome() {
+            Outcome::Txn(TxnResult { succeeded, .. }) => {
+                Outcome::Txn(TxnResult { succeeded, results: vec![TxnOpResult::Evicted] })
+            }
+            _ => Outcome::TxnFailed(TxnError::Evicted),
+        };
+        self.insert(owner, id, WriteRecord { outcome: encode_outcome(&outcome).into(), ..record });
+    }
+
+    fn remove(&mut self, owner: Owner, index: Index) -> Option<(WriteId, WriteRecord)> {
+        let (id, record) = self.update(owner, |writes| {
+            let id = writes.ids.remove(&index)?;
+            let record = writes.by_id.remove(&id)?;
+            writes.long_outcomes.remove(&index);
+            writes.long_bytes = writes.long_bytes.saturating_sub(long_bytes(&record));
+            Some((id, record))
+        })?;
+        self.len = self.len.saturating_sub(1);
+        self.long_bytes = self.long_bytes.saturating_sub(long_bytes(&record));
         self.content_bytes = self.content_bytes.saturating_sub(record_bytes(&id, &record));
-        self.digest_sum = self.digest_sum.wrapping_sub(record_digest(&id, &record));
+        self.digest_sum = self.digest_sum.wrapping_sub(record_digest(owner, &id, &record));
         Some((id, record))
     }
 
-    /// Also used to load a snapshot.
-    pub(super) fn insert(&mut self, id: WriteId, record: WriteRecord) {
+    /// Also used to load a snapshot. The owner must not have this id yet.
+    pub(super) fn insert(&mut self, owner: Owner, id: WriteId, record: WriteRecord) {
+        let (index, long_bytes) = (record.position.index, long_bytes(&record));
+        self.len = self.len.saturating_add(1);
+        self.long_bytes = self.long_bytes.saturating_add(long_bytes);
         self.content_bytes = self.content_bytes.saturating_add(record_bytes(&id, &record));
-        self.digest_sum = self.digest_sum.wrapping_add(record_digest(&id, &record));
-        self.ids.insert(record.position.index, id.clone());
-        if record.outcome.len() > SHORT_OUTCOME_BYTES {
-            self.long_outcomes.insert(record.position.index);
-        }
-        self.by_id.insert(id, record);
+        self.digest_sum = self.digest_sum.wrapping_add(record_digest(owner, &id, &record));
+        self.update(owner, |writes| {
+            writes.ids.insert(index, id.clone());
+            writes.by_id.insert(id, record);
+            if long_bytes > 0 {
+                writes.long_outcomes.insert(index);
+                writes.long_bytes = writes.long_bytes.saturating_add(long_bytes);
+            }
+        });
     }
+
+    /// Changes a namespace, and keeps its rankings current.
+    fn update<T>(&mut self, owner: Owner, change: impl FnOnce(&mut Namespace) -> T) -> T {
+        let writes = self.namespaces.entry(owner).or_default();
+        for (ranking, rank) in self.rankings.iter_mut().zip(writes.ranks().into_iter().flatten()) {
+            ranking.remove(&(rank, owner));
+        }
+        let result = change(writes);
+        let Some(ranks) = writes.ranks() else {
+            self.namespaces.remove(&owner);
+            return result;
+        };
+        for (ranking, rank) in self.rankings.iter_mut().zip(ranks) {
+            ranking.insert((rank, owner));
+        }
+        result
+    }
+}
+
+fn long_bytes(record: &WriteRecord) -> u64 {
+    if record.outcome.len() > SHORT_OUTCOME_BYTES { record.outcome.len() as u64 } else { 0 }
 }
 
 fn record_bytes(id: &WriteId, record: &WriteRecord) -> u64 {
     (id.as_str().len() as u64).saturating_add(record.outcome.len() as u64)
 }
 
-fn record_digest(id: &WriteId, record: &WriteRecord) -> u128 {
+fn record_digest(owner: Owner, id: &WriteId, record: &WriteRecord) -> u128 {
     let Position { term, index } = record.position;
-    let numbers = [term.get(), index.get()].map(u64::to_le_bytes);
+    let numbers = [owner.0, term.get(), index.get(), record.wall_unix_ms].map(u64::to_le_bytes);
     let hash = record.command_hash.to_le_bytes();
     xxh3_128(&[numbers.as_flattened(), &hash, id.as_str().as_bytes()].concat())
 }
 
 impl StateView {
-    /// The write with this id, if it was applied or cancelled and is not evicted.
-    pub fn find_write(&self, id: &WriteId) -> Option<&WriteRecord> {
-        self.writes.get(id)
+    /// The owner's write with this id, if it was applied or cancelled and is not evicted.
+    pub fn find_write(&self, owner: Owner, id: &WriteId) -> Option<&WriteRecord> {
+        self.writes.get(owner, id)
     }
 
-    pub(super) fn record_write(&mut self, id: &WriteId, command_hash: u128, outcome: &Outcome) {
+    pub(super) fn record_write(
+        &mut self,
+        ChangeSource { owner, wall_unix_ms, .. }: ChangeSource,
+        id: &WriteId,
+        command_hash: u128,
+        outcome: &Outcome,
+    ) {
         let Some(position) = self.applied() else { return };
-        if self.find_write(id).is_none() {
-            self.writes.insert_and_evict(id, position, command_hash, outcome);
+        if self.find_write(owner, id).is_none() {
+            let outcome = encode_outcome(outcome).into();
+            let record = WriteRecord { position, wall_unix_ms, command_hash, outcome };
+            self.writes.insert(owner, id.clone(), record);
+            self.writes.evict(wall_unix_ms);
         }
     }
 }

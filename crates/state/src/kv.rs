@@ -14,6 +14,7 @@ use super::changes::{ChangeHistory, KeyChange};
 use super::dedup::DedupTable;
 use super::leases::Leases;
 use super::tokens::Tokens;
+use crate::Owner;
 use crate::command::Format;
 use crate::command::txn::KeyRange;
 
@@ -109,6 +110,8 @@ pub(super) struct ChangeSource {
     pub index: Index,
     /// The leader's wall clock in milliseconds since 1970.
     pub wall_unix_ms: u64,
+    /// Who has requested the change.
+    pub owner: Owner,
 }
 
 impl StateView {
@@ -236,7 +239,7 @@ impl StateView {
         before: Option<KeyEntry>,
         after: Option<KeyEntry>,
     ) {
-        let ChangeSource { index, wall_unix_ms } = source;
+        let ChangeSource { index, wall_unix_ms, .. } = source;
         self.changes.push(KeyChange { index, wall_unix_ms, key: key.clone(), before, after });
     }
 

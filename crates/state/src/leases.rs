@@ -7,12 +7,13 @@
 //! - KL1 Each key with a lease has one that exists.
 //! - KL2 An implicit lease has exactly one key, and is removed with it.
 
-use bitacora_types::{Index, Key, LeaseId};
+use bitacora_types::{Index, Key, LeaseId, Rights};
 use imbl::{OrdMap, OrdSet};
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use super::kv::StateView;
-use crate::command::txn::TxnError;
+use super::kv::{ChangeSource, StateView};
+use crate::Owner;
+use crate::command::txn::{KeyRange, TxnError};
 
 /// Maximum keys of a lease. They are removed in one entry, and other requests wait meanwhile.
 const KEYS_MAX: u32 = 10_000;
@@ -30,6 +31,15 @@ pub struct Lease {
     pub is_implicit: bool,
     /// How many keys it has.
     pub key_count: u32,
+    /// Who has granted it. While the lease has no keys, nobody else may use it.
+    pub owner: Owner,
+}
+
+impl Lease {
+    pub(super) fn new(source: ChangeSource, ttl_ms: u64) -> Self {
+        let ChangeSource { index: granted, owner, .. } = source;
+        Self { ttl_ms, granted, is_implicit: false, key_count: 0, owner }
+    }
 }
 
 /// All leases.
@@ -48,8 +58,22 @@ impl Leases {
         self.digest_sum
     }
 
-    /// An id that no lease has. A client may have chosen all ids of this entry; then there is none.
-    pub(super) fn next_free_id(&self, at: Index) -> Option<LeaseId> {
+    /// An id that no lease has.
+    pub(super) fn next_free_id(&self, at: Index) -> LeaseId {
+        let mut candidate = self.next_sequential_id(at);
+        // Clients may choose ids, and have taken those of this entry. The seed changes with each
+        // lease, so they cannot take these in advance.
+        let mut number = xxh3_64(&(self.digest_sum ^ u128::from(at.get())).to_le_bytes());
+        loop {
+            if let Some(id) = candidate.filter(|id| !self.by_id.contains_key(id)) {
+                return id;
+            }
+            number = number.wrapping_add(2);
+            candidate = LeaseId::new(number >> 1);
+        }
+    }
+
+    fn next_sequential_id(&self, at: Index) -> Option<LeaseId> {
         let first = at.get().max(1) << ID_SEQUENCE_BITS;
         let (first, end) = (LeaseId::new(first)?, LeaseId::new(first + (1 << ID_SEQUENCE_BITS))?);
         let Some((last, _)) = self.by_id.range(first..end).next_back() else { return Some(first) };
@@ -118,6 +142,21 @@ impl Leases {
         }
     }
 
+    /// Whether `rights` allow to write all keys of a lease. Takes one lookup for each prefix in
+    /// `rights`, however many keys there are.
+    pub(super) fn may_write_all_keys(&self, lease: LeaseId, rights: &Rights) -> bool {
+        let mut next = self.lease_keys(lease).next();
+        while let Some(key) = next {
+            let prefixes = rights.write.iter().filter(|prefix| key.as_bytes().starts_with(prefix));
+            let Some(prefix) = prefixes.min_by_key(|prefix| prefix.len()) else { return false };
+            // The end of a prefix is not longer than the prefix, so it is a valid key.
+            let end = KeyRange::prefix(prefix.to_vec()).end.and_then(|end| Key::new(end).ok());
+            let after = end.and_then(|end| self.keys.range((lease, end)..).next());
+            next = after.filter(|(other, _)| *other == lease).map(|(_, key)| key);
+        }
+        true
+    }
+
     fn lease_keys(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
         // A key has at least one byte, so no pair is smaller than this one.
         let smallest = Key::new([0]).ok().map(|key| (lease, key));
@@ -126,8 +165,8 @@ impl Leases {
     }
 }
 
-fn lease_digest(id: LeaseId, Lease { ttl_ms, granted, is_implicit, .. }: Lease) -> u128 {
-    let numbers = [id.get(), ttl_ms, granted.get(), u64::from(is_implicit)];
+fn lease_digest(id: LeaseId, Lease { ttl_ms, granted, is_implicit, owner, .. }: Lease) -> u128 {
+    let numbers = [id.get(), ttl_ms, granted.get(), u64::from(is_implicit), owner.0];
     xxh3_128(numbers.map(u64::to_le_bytes).as_flattened())
 }
 

@@ -19,26 +19,30 @@
 
 mod changes;
 pub mod command;
+mod cost;
 mod dedup;
 mod history;
 mod kv;
 mod leases;
+mod owner;
 pub mod snapshot;
 mod tokens;
 mod txn;
 
 pub use self::changes::{KeyChange, UNSORTED_MAX};
+pub use self::cost::BYTES_PER_COST_UNIT;
 pub use self::dedup::{DEDUP_WRITES_MAX, WriteRecord};
 pub use self::history::HistoryCompacted;
 pub use self::kv::{StateHash, StateView};
 pub use self::leases::Lease;
+pub use self::owner::Owner;
 pub use self::tokens::{TOKENS_MAX, Token};
 
 use bitacora_types::{Key, Position, Value};
 
 use self::kv::ChangeSource;
 use self::tokens::Tokens;
-use crate::command::txn::{Txn, TxnError, TxnKind};
+use crate::command::txn::{Txn, TxnKind};
 use crate::command::{Command, Expiry, Outcome, Precondition, Proposal, command_hash};
 
 /// The state after all entries up to `applied`.
@@ -64,12 +68,14 @@ impl State {
         self.current.advance_applied(at);
         let Some(proposal) = entry else { return Outcome::Noop };
         let Proposal { wall_unix_ms, principal, command, .. } = proposal;
+        let owner = Owner::from(principal.as_ref());
         if let Some(denied) =
             principal.and_then(|principal| self.current.denial_reason(principal.token, &command))
         {
             return Outcome::Denied(denied);
         }
-        let outcome = self.execute(ChangeSource { index: at.index, wall_unix_ms }, command);
+        let source = ChangeSource { index: at.index, wall_unix_ms, owner };
+        let outcome = self.execute(source, command);
         self.current.changes.finish_entry(self.current.compacted_index);
         outcome
     }
@@ -111,22 +117,31 @@ impl State {
             Command::Txn(txn) => self.execute_txn(source, &txn),
             Command::Idempotent { id, command } => {
                 let hash = command_hash(&command);
-                if let Some(repeated) = self.current.writes.duplicate_outcome(&id, hash) {
+                if let Some(repeated) =
+                    self.current.writes.duplicate_outcome(source.owner, &id, hash)
+                {
                     return repeated;
                 }
                 let outcome = self.execute(source, *command);
-                self.current.record_write(&id, hash, &outcome);
+                self.current.record_write(source, &id, hash, &outcome);
                 outcome
             }
             Command::Cancel { ref id } => {
-                let known =
-                    self.current.find_write(id).map(|known| (known.position, known.outcome()));
+                let known = self
+                    .current
+                    .find_write(source.owner, id)
+                    .map(|known| (known.position, known.outcome()));
                 match known {
                     Some((position, outcome)) if outcome != Outcome::Cancelled => {
                         Outcome::Duplicate { position, outcome: Box::new(outcome) }
                     }
                     _ => {
-                        self.current.record_write(id, command_hash(&command), &Outcome::Cancelled);
+                        self.current.record_write(
+                            source,
+                            id,
+                            command_hash(&command),
+                            &Outcome::Cancelled,
+                        );
                         Outcome::Cancelled
                     }
                 }
@@ -154,11 +169,8 @@ impl State {
                 Ok(()) => Some(lease),
             },
             Expiry::After { ttl_ms } => {
-                let Some(own) = self.current.leases.next_free_id(source.index) else {
-                    return Outcome::TxnFailed(TxnError::NoFreeLeaseId);
-                };
-                let lease =
-                    Lease { ttl_ms, granted: source.index, is_implicit: true, key_count: 0 };
+                let own = self.current.leases.next_free_id(source.index);
+                let lease = Lease { is_implicit: true, ..Lease::new(source, ttl_ms) };
                 self.current.leases.grant(own, lease);
                 Some(own)
             }

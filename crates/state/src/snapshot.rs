@@ -28,6 +28,7 @@ use super::dedup::WriteRecord;
 use super::kv::StateView;
 use super::leases::Lease;
 use super::tokens::Token;
+use crate::Owner;
 use crate::command::UnsupportedFormat;
 
 /// Size of the chunks that [`encode`] returns. The last one may be smaller.
@@ -41,11 +42,11 @@ const ENTRY_FIXED_BYTES: u64 = ENTRY_FIXED as u64;
 const CHANGE_FIXED_BYTES: u64 = 8 + 8;
 /// The snapshot of an empty state: magic, format, position, six lengths, two indexes, hash and CRC.
 const FRAME_BYTES: u64 = 8 + 1 + 17 + 6 * 8 + 2 * 8 + 16 + 4;
-const LEASE_BYTES: u64 = 25;
+const LEASE_BYTES: u64 = 33;
 /// What precedes an encoded token.
 const TOKEN_FIXED_BYTES: u64 = 8 + 4;
 /// A write with an id, without the id and the outcome.
-const WRITE_FIXED_BYTES: u64 = 16 + 16 + 1 + 4;
+const WRITE_FIXED_BYTES: u64 = 32 + 16 + 1 + 4;
 
 /// Why a snapshot is refused.
 #[derive(Debug, thiserror::Error)]
@@ -88,7 +89,7 @@ pub fn encode<'a>(view: &'a StateView, extra: &'a [u8]) -> impl Iterator<Item = 
     let sections = number(view.len() as u64)
         .chain(view.iter().map(|(key, entry)| Section::Entry(key, entry)))
         .chain(number(view.writes.len() as u64))
-        .chain(view.writes.iter().map(|(id, write)| Section::Write(id, write)))
+        .chain(view.writes.iter().map(|(owner, id, write)| Section::Write(owner, id, write)))
         .chain(number(view.leases_len() as u64))
         .chain(view.leases(None).map(|(id, lease)| Section::Lease(id, lease)))
         .chain(number(view.tokens_len() as u64))
@@ -129,7 +130,7 @@ pub fn encoded_len(view: &StateView, extra: &[u8]) -> u64 {
 /// What follows the header of a snapshot.
 enum Section<'a> {
     Entry(&'a Key, &'a KeyEntry),
-    Write(&'a WriteId, &'a WriteRecord),
+    Write(Owner, &'a WriteId, &'a WriteRecord),
     Lease(LeaseId, Lease),
     Token(TokenId, &'a Token),
     /// The fields between lists.
@@ -154,9 +155,10 @@ impl<I> ChunkEncoder<I> {
         match section {
             Section::Entry(key, entry) => self.put_entry(key, Some(entry)),
             Section::Bytes(bytes) => self.put(&bytes),
-            Section::Lease(id, Lease { ttl_ms, granted, is_implicit: is_of_key, .. }) => {
-                self.put([id.get(), ttl_ms, granted.get()].map(u64::to_le_bytes).as_flattened());
-                self.put(&[u8::from(is_of_key)]);
+            Section::Lease(id, Lease { ttl_ms, granted, is_implicit, owner, .. }) => {
+                let numbers = [id.get(), ttl_ms, granted.get(), owner.0];
+                self.put(numbers.map(u64::to_le_bytes).as_flattened());
+                self.put(&[u8::from(is_implicit)]);
             }
             Section::Token(id, token) => {
                 let encoded = token.encoded(id);
@@ -164,9 +166,10 @@ impl<I> ChunkEncoder<I> {
                 self.put(&u32::try_from(encoded.len()).unwrap_or(u32::MAX).to_le_bytes());
                 self.put(&encoded);
             }
-            Section::Write(id, write) => {
+            Section::Write(owner, id, write) => {
                 let Position { term, index } = write.position;
-                self.put([term.get(), index.get()].map(u64::to_le_bytes).as_flattened());
+                let numbers = [owner.0, term.get(), index.get(), write.wall_unix_ms];
+                self.put(numbers.map(u64::to_le_bytes).as_flattened());
                 self.put(&write.command_hash.to_le_bytes());
                 let (id, outcome) = (id.as_str().as_bytes(), &write.outcome);
                 self.put(&u8::try_from(id.len()).unwrap_or(u8::MAX).to_le_bytes());

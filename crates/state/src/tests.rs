@@ -665,7 +665,8 @@ fn an_id_belongs_to_one_write_and_the_oldest_are_evicted_wr1() {
     for number in 0..DEDUP_WRITES_MAX {
         apply(&once(&format!("n{number}"), "k"));
     }
-    let is_known = |id: &str| state.current().find_write(&id.parse().unwrap()).is_some();
+    let is_known =
+        |id: &str| state.current().find_write(Owner::default(), &id.parse().unwrap()).is_some();
     assert!(!is_known("a") && !is_known("b") && is_known("n0"));
 }
 
@@ -699,7 +700,80 @@ fn transaction_results_are_evicted_before_their_ids_wr2() {
     assert_eq!(repeated(apply(105, &once("get4", get()))), [TxnOpResult::Evicted]);
     let newest = repeated(apply(106, &once("get103", get())));
     assert!(matches!(&newest[..], [TxnOpResult::Got(Some(_))]));
-    assert!(state.current().writes.content_bytes() <= 64 << 20);
+    assert!(state.current().writes.content_bytes() <= 17 << 20);
+}
+
+fn owned_by(name: &str, wall_unix_ms: u64, id: &str, command: Command) -> Proposal {
+    let principal = Some(Principal { token: TokenId::ADMIN, name: name.parse().unwrap() });
+    Proposal { wall_unix_ms, principal, ..proposal(command.with_write_id(id.parse().ok())) }
+}
+
+#[test]
+fn a_rejection_stays_a_rejection_when_its_reason_is_evicted_wr2() {
+    let name = "accounts/europe/customers/ana/balance";
+    let txn = |op| Command::Txn(vec![op].into());
+    let update = || txn(TxnOp::Update { key: key(name), value: None, lease: None });
+    let mut entries = vec![Some(owned_by("app", 0, "late", update()))];
+    entries.push(put(name, &"x".repeat(1 << 20), Precondition::None));
+    let get = |n| Some(owned_by("app", 0, &format!("get{n}"), txn(TxnOp::Get { key: key(name) })));
+    entries.extend((0..17).map(get).chain([Some(owned_by("app", 0, "late", update()))]));
+    let outcome = Box::new(Outcome::TxnFailed(TxnError::Evicted));
+    assert_eq!(run(&entries).1.last(), Some(&Outcome::Duplicate { position: at(0), outcome }));
+}
+
+#[test]
+fn an_owner_evicts_only_its_own_write_ids_for_an_hour_wr3() {
+    let (mut state, mut index) = (State::new(), 0);
+    let mut delete = |name: &str, wall_unix_ms, id: &str| {
+        index += 1;
+        let command = Command::Delete { key: key("k"), precondition: Precondition::None };
+        let outcome = state.apply(at(index), Some(owned_by(name, wall_unix_ms, id, command)));
+        matches!(outcome, Outcome::Duplicate { .. })
+    };
+    assert!(!delete("bank", 0, "n0"));
+    assert!((0..DEDUP_WRITES_MAX + 10).all(|number| !delete("evil", 1, &format!("n{number}"))));
+    assert!(delete("bank", 2, "n0") && !delete("evil", 2, "n0"));
+    assert!(!delete("evil", 3_600_000, "later") && !delete("bank", 3_600_000, "n0"));
+}
+
+#[test]
+fn clients_cannot_use_up_the_ids_of_leases() {
+    let grant = |lease| TxnOp::Grant { lease, ttl_ms: 1 };
+    let last_id_of_next_entry = LeaseId::new((2 << 12) - 1);
+    let grants = [vec![grant(last_id_of_next_entry)], vec![grant(None); 3]];
+    let (state, _) = run(&grants.map(|ops| Some(proposal(Command::Txn(ops.into())))));
+    assert_eq!(state.current().leases_len(), 4);
+}
+
+#[test]
+fn a_lease_needs_the_right_to_write_all_its_keys_or_its_owner_tn4() {
+    let lease = LeaseId::new(7).unwrap();
+    let then = |op| Some(proposal(Command::Txn(vec![op].into())));
+    let attach = |name| then(TxnOp::Put { key: key(name), value: value(""), lease: Some(lease) });
+    let rights = |prefixes: &[&str]| {
+        let prefixes: Vec<_> = prefixes.iter().map(|it| Prefix::from(it.as_bytes())).collect();
+        Rights { read: prefixes.clone(), write: prefixes, ..Rights::default() }
+    };
+    let (_, outcomes) = run(&[
+        create(1, "app", rights(&["a/", "c/"])),
+        create(2, "other", rights(&["a/", "b/"])),
+        owned(1, "app", then(TxnOp::Grant { lease: Some(lease), ttl_ms: 1 })),
+        owned(2, "other", attach("b/1")),
+        end(1),
+        create(3, "app", rights(&["a/", "c/"])),
+        owned(3, "app", attach("a/1")),
+        owned(2, "other", attach("a/2")),
+        owned(3, "app", attach("c/1")),
+        owned(2, "other", attach("b/1")),
+        owned(2, "other", then(TxnOp::Revoke { lease, granted: None })),
+    ]);
+    let denied = outcomes.iter().enumerate().filter(|(_, it)| matches!(it, Outcome::Denied(_)));
+    assert_eq!(denied.map(|(at, _)| at).collect::<Vec<_>>(), [3, 9, 10]);
+}
+
+fn owned(token: u64, name: &str, entry: Option<Proposal>) -> Option<Proposal> {
+    let principal = Some(Principal { token: TokenId::new(token), name: name.parse().unwrap() });
+    entry.map(|entry| Proposal { principal, ..entry })
 }
 
 #[test]
@@ -807,7 +881,7 @@ fn a_command_changes_nothing_if_its_token_lacks_a_right_or_is_revoked_tn3() {
         by(1, put("a/1")),
         by(1, put("b")),
         by(1, end(1)),
-        then(TxnOp::Grant { lease: Some(lease), ttl_ms: 1 }),
+        by(1, then(TxnOp::Grant { lease: Some(lease), ttl_ms: 1 })),
         by(1, with_lease("a/1")),
         with_lease("b"),
         by(1, revoke()),
@@ -830,7 +904,7 @@ fn a_command_changes_nothing_if_its_token_lacks_a_right_or_is_revoked_tn3() {
         done(TxnOpResult::Granted { lease }),
         Outcome::Put { previous: Some(Index::new(2)) },
         Outcome::Put { previous: None },
-        denied(Denied::LeaseKeys(lease)),
+        denied(Denied::Lease(lease)),
         Outcome::Put { previous: None },
         Outcome::Token(TokenOutcome::Applied),
         denied(Denied::ExpiredOrRevoked),

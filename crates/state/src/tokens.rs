@@ -6,20 +6,19 @@
 //! - TN1 No two tokens have the same id or the same name, and none has those of the admin token.
 //! - A token never changes. It exists from the entry that creates it to the entry that removes it.
 //! - TN3 A command changes nothing if its token was removed or lacks a right for it.
+//! - TN4 A token attaches keys to a lease, renews it or revokes it only if it may write all its
+//!   keys. A lease without keys belongs to its owner.
 
 use std::sync::Arc;
 
-use bitacora_types::{Index, Key, LeaseId, Right, Rights, TokenId, TokenName};
+use bitacora_types::{Index, LeaseId, Rights, TokenId, TokenName};
 use imbl::OrdMap;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::kv::StateView;
-use crate::command::txn::KeyRange;
+use crate::Owner;
 use crate::command::{Command, Denied, NewToken, TokenChange, TokenOutcome, encode_token};
 
-/// Maximum number of keys of leases that are checked for one command. Meanwhile, other requests
-/// wait.
-const KEY_CHECKS_MAX: u32 = 20_000;
 /// Maximum number of tokens.
 pub const TOKENS_MAX: usize = 10_000;
 
@@ -132,19 +131,24 @@ impl StateView {
             return None;
         }
         command.denial_reason(&token.rights).or_else(|| {
-            let mut checks_left = KEY_CHECKS_MAX;
-            let is_denied = |lease: &LeaseId| {
-                let keys = self.lease(*lease).map_or(0, |lease| lease.key_count);
-                let Some(left) = checks_left.checked_sub(keys) else { return true };
-                checks_left = left;
-                !self.may_revoke_lease(&token.rights, *lease)
-            };
-            command.revoked_leases().into_iter().find(is_denied).map(Denied::LeaseKeys)
+            // A retry gets its first outcome, whatever has become of its leases.
+            if let Command::Idempotent { id, .. } = command
+                && self.find_write(Owner::from(&token.name), id).is_some()
+            {
+                return None;
+            }
+            let is_denied = |lease: &LeaseId| !self.may_use_lease(token, *lease);
+            command.used_leases().into_iter().find(is_denied).map(Denied::Lease)
         })
     }
 
-    /// Whether a token may write all keys of a lease.
-    pub fn may_revoke_lease(&self, rights: &Rights, lease: LeaseId) -> bool {
-        self.lease_keys(lease).all(|key: &Key| KeyRange::from(key).is_allowed(Right::Write, rights))
+    /// Whether a token may attach keys to a lease, renew it and revoke it (TN4). True if there is
+    /// no such lease.
+    pub fn may_use_lease(&self, token: &Token, id: LeaseId) -> bool {
+        match self.lease(id).filter(|_| !token.rights.admin) {
+            None => true,
+            Some(lease) if lease.key_count == 0 => lease.owner == Owner::from(&token.name),
+            Some(_) => self.leases.may_write_all_keys(id, &token.rights),
+        }
     }
 }

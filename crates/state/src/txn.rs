@@ -7,6 +7,7 @@ use bitacora_types::{Index, Key, KeyEntry, LeaseId, Value};
 
 use super::kv::{ChangeSource, StateView};
 use super::leases::Lease;
+use crate::Owner;
 use crate::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnOp, TxnOpResult, TxnResult,
 };
@@ -43,7 +44,7 @@ impl StateView {
         execute(
             &mut self.clone(),
             self,
-            ChangeSource { index: self.next_index(), wall_unix_ms: 0 },
+            ChangeSource { index: self.next_index(), wall_unix_ms: 0, owner: Owner::default() },
             txn,
         )
     }
@@ -122,11 +123,9 @@ impl Executor<'_> {
                 Ok(TxnOpResult::Compacted)
             }
             TxnOp::Grant { lease, ttl_ms } => {
-                let (ttl_ms, granted) = (*ttl_ms, self.source.index);
-                let id = lease.or_else(|| self.state.leases.next_free_id(granted));
-                let lease = id.ok_or(TxnError::NoFreeLeaseId)?;
-                let new = Lease { ttl_ms, granted, is_implicit: false, key_count: 0 };
-                let is_new = self.state.leases.grant(lease, new);
+                let lease =
+                    lease.unwrap_or_else(|| self.state.leases.next_free_id(self.source.index));
+                let is_new = self.state.leases.grant(lease, Lease::new(self.source, *ttl_ms));
                 is_new.then_some(TxnOpResult::Granted { lease }).ok_or(TxnError::LeaseExists(lease))
             }
             TxnOp::Revoke { lease, granted } => Ok(self.revoke(*lease, *granted)),

@@ -5,16 +5,21 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use bitacora_os::lock;
 use bitacora_types::{ClusterId, NodeName};
 
 use super::exposition::{self, Format};
 use super::metrics::{
-    ApiMetrics, BUILD_INFO, CLUSTER_INFO, FaultMetrics, FollowerMetrics, METRICS, MachineMetrics,
-    OutputMetrics, RaftMetrics, StateMetrics, WalMetrics,
+    ADMISSION_SHED, AdmissionMetrics, ApiMetrics, BUILD_INFO, CLUSTER_INFO, FaultMetrics,
+    FollowerMetrics, Label as _, METRICS, MachineMetrics, OutputMetrics, RaftMetrics, Resource,
+    StateMetrics, WalMetrics,
 };
 use super::peers::Peer;
-use super::recorder::{Gauge, Recorder, Series};
+use super::recorder::{Counter, Gauge, Recorder, Series};
 use super::vitals::Vitals;
+
+/// Maximum series of `bitacora_admission_shed_total`, besides those for all other tenants.
+const SHED_SERIES_MAX: usize = 256;
 
 /// All metrics of one node. Share it in an `Arc`. The help texts in [`super::metrics`] describe
 /// what each metric means.
@@ -23,6 +28,8 @@ pub struct Metrics {
     pub vitals: Vitals,
     /// Requests, writes and reads.
     pub api: ApiMetrics,
+    /// What connections and requests hold.
+    pub admission: AdmissionMetrics,
     /// Leadership, elections and the log indexes.
     pub raft: RaftMetrics,
     /// What a follower measures about its leader.
@@ -35,6 +42,7 @@ pub struct Metrics {
     pub machine: MachineMetrics,
     /// Log lines and traces.
     pub output: OutputMetrics,
+    shed: Mutex<BTreeMap<(&'static str, String), Counter>>,
     pub(super) peers: Mutex<BTreeMap<NodeName, Peer>>,
     pub(super) recorder: Arc<Recorder>,
 }
@@ -50,7 +58,9 @@ impl Metrics {
             ("profile", env!("BITACORA_PROFILE")),
         ];
         Gauge::new(&recorder, &BUILD_INFO, &build).set(1);
-        Self {
+        let metrics = Self {
+            admission: AdmissionMetrics::new(&recorder, &[]),
+            shed: Mutex::default(),
             vitals: Vitals::default(),
             api: ApiMetrics::new(&recorder, &[]),
             raft: RaftMetrics::new(&recorder, &[]),
@@ -61,7 +71,26 @@ impl Metrics {
             output: OutputMetrics::new(&recorder, &[]),
             peers: Mutex::default(),
             recorder,
+        };
+        for resource in Resource::ALL {
+            metrics.add_shed(*resource, "anonymous", 0);
         }
+        metrics
+    }
+
+    /// Counts a request that was refused, or a connection that was closed, at a tenant's expense.
+    pub fn count_shed(&self, resource: Resource, tenant: &str) {
+        self.add_shed(resource, tenant, 1);
+    }
+
+    fn add_shed(&self, resource: Resource, tenant: &str, amount: u64) {
+        let (mut series, resource) = (lock(&self.shed), resource.as_str());
+        let has_series =
+            series.len() < SHED_SERIES_MAX || series.contains_key(&(resource, tenant.to_owned()));
+        let tenant = if has_series { tenant } else { "other" };
+        let labels = [("resource", resource), ("tenant", tenant)];
+        let counter = || Counter::new(&self.recorder, &ADMISSION_SHED, &labels);
+        series.entry((resource, tenant.to_owned())).or_insert_with(counter).add(amount);
     }
 
     /// Publishes the id of the cluster and the name of this node.

@@ -91,6 +91,10 @@ label! { /// An injected fault that lasts for some time. A crash does not.
     Disconnect = "disconnect", Pause = "pause", SlowDisk = "slow-disk", SlowPeer = "slow-peer",
     Drop = "drop", Panic = "panic",
 } }
+label! { /// A resource that tenants share.
+"resource" Resource {
+    Memory = "memory", Sockets = "sockets", Work = "work", Scans = "scans",
+} }
 label! { /// Why a message from another node was refused.
 "reason" RefusedReason {
     WrongCluster = "wrong_cluster", WrongNode = "wrong_node", Malformed = "malformed",

@@ -7,7 +7,7 @@
 //! - Histograms have fixed buckets; there are no summaries. Every threshold of an alert is the
 //!   bound of a bucket.
 //! - M3 Label values are closed enums (`labels`), never keys, ids or error texts. The exceptions
-//!   are `peer`, whose values are the members, and the labels of the two `_info` metrics.
+//!   are `peer`, whose values are the members, `tenant`, and the labels of the two `_info` metrics.
 //! - M4 All series whose labels have a fixed set of values exist from the start, with the value 0.
 
 use std::fmt::Write as _;
@@ -87,6 +87,10 @@ table! {
         HTTP_REQUEST_DURATION: Histogram(Net) ["method" "route"]
             = "bitacora_http_request_duration_seconds"
             "Time from the request headers to the response headers.";
+        ADMISSION_SHED: Counter ["resource" "tenant"] = "bitacora_admission_shed_total"
+            "Requests refused or delayed, and connections closed, because a tenant exceeded its \
+             share of `memory`, `sockets`, `work` or `scans`. `tenant` is `token:NAME`, \
+             `address:IP` or `anonymous`; after 256 series, `other`.";
         CLUSTER_INFO: Gauge ["cluster_id" "node_id"] = "bitacora_cluster_info"
             "Always 1. The labels are the cluster id and the name of this node. Missing until the \
              node belongs to a cluster.";
@@ -113,11 +117,8 @@ table! {
         write_bytes: Counter [] = "bitacora_write_bytes_total"
             "Size of the bodies of acknowledged writes, on the leader that processed them.";
         proposals_pending: Gauge [] = "bitacora_proposals_pending"
-            "Writes in progress, including those forwarded to the leader. The option \
-             `proposals_max` limits them.";
-        proposals_pending_bytes: Gauge [] = "bitacora_proposals_pending_bytes"
-            "Size of the bodies of the writes in progress. The option `proposals_max_bytes` limits \
-             it.";
+            "Writes in progress, including those that wait for admission or are forwarded to the \
+             leader. A group of lines of a stream counts as one.";
         forwarded: Counter [OkOrError] = "bitacora_forwarded_requests_total"
             "Requests that this node forwarded to the leader. `error`: the other node did not \
              respond, or was not the leader.";
@@ -136,6 +137,18 @@ table! {
         peer_messages_refused: Counter [RefusedReason] = "bitacora_peer_messages_refused_total"
             "Messages from other nodes that were refused: sent to the wrong node or cluster, or \
              malformed.";
+    }
+    /// What connections and requests hold.
+    AdmissionMetrics {
+        memory: Gauge [] = "bitacora_admission_memory_bytes"
+            "Memory that is charged to connections and requests.";
+        memory_max: Gauge [] = "bitacora_admission_memory_max_bytes"
+            "Their part of `memory_max_bytes`. Watches and other long-lived requests may fill 3/4 \
+             of it, and reads and writes 7/8.";
+        sockets: Gauge [] = "bitacora_admission_sockets"
+            "Sockets of accepted connections, and of requests that are forwarded to the leader.";
+        sockets_max: Gauge [] = "bitacora_admission_sockets_max"
+            "Their part of the limit on open files. Reads and writes may fill 7/8 of it.";
     }
     /// Leadership, elections and the log indexes.
     RaftMetrics {
@@ -298,10 +311,10 @@ table! {
         key_value_bytes: Gauge [] = "bitacora_key_value_bytes"
             "Total size of all keys and values.";
         size: Gauge [] = "bitacora_state_size_bytes"
-            "Size that counts towards `state_max_bytes`: keys and values, and 192 bytes more for \
-             each key and lease.";
+            "Size of the state: keys and values, and 192 bytes more for each key and lease.";
         max: Gauge [] = "bitacora_state_max_bytes"
-            "The limit of this size (`state_max_bytes`). At the limit, the leader refuses writes.";
+            "The limit of this size: a quarter of `memory_max_bytes`. At the limit, the leader \
+             refuses writes.";
         snapshots: Counter [SnapshotOp OkOrError] = "bitacora_snapshots_total"
             "Snapshots created (also as scheduled backups), sent and installed, by result.";
         snapshot_duration: Histogram(Long) [SnapshotOp] = "bitacora_snapshot_duration_seconds"

@@ -27,6 +27,3 @@ configMapGenerator:
     literals:
       - BITACORA_LOG_FORMAT=json
       - BITACORA_LOG_LEVEL=info
-      # With these, a node needs at most 768 MiB (docs/configuration.md).
-      - BITACORA_STATE_MAX_BYTES=402653184
-      - BITACORA_CHANGES_MAX_BYTES=134217728

@@ -180,8 +180,8 @@ spec:
               cpu: 250m
               memory: 256Mi
               ephemeral-storage: 64Mi
-            # No CPU limit: a throttled leader looks like a failed one. The memory must hold the
-            # whole state, the recent changes (changes_max_bytes) and a snapshot of them.
+            # No CPU limit: a throttled leader looks like a failed one. A node sizes itself by the
+            # memory limit: keys and values may take a quarter of it (docs/limits.md).
             limits:
               memory: 1Gi
               ephemeral-storage: 256Mi

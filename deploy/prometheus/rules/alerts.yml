@@ -376,7 +376,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The keys and values of node {{ $labels.instance }} have reached 90% of state_max_bytes."
+          summary: "The keys and values of node {{ $labels.instance }} have reached 90% of their limit."
           description: "At the limit, the leader refuses writes with status 507. Deletes always work. First find out which keys grow."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraStateNearlyFull.md
 

@@ -2,30 +2,30 @@
 
 use std::time::Duration;
 
-use axum::BoxError;
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, Version, header};
+use axum::http::{HeaderMap, header};
 use bitacora_config::BODY_MAX_BYTES;
 use bytes::{Bytes, BytesMut};
-use futures_util::{StreamExt as _, stream};
-use http_body_util::{BodyExt, LengthLimitError, Limited};
-use serde::de::DeserializeOwned;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use http_body_util::BodyExt;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::Instant;
 
+use super::budget::request_budget;
 use super::error::ApiError;
 use super::names::FORWARDED_BY;
-use super::params;
 use crate::api::App;
-use crate::store::{ErrorCode, StoreError, WriteOutcome};
+use crate::store::{ErrorCode, WriteOutcome};
 
 /// Maximum time for a client to send its body, even if `timeout=` is longer.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Bodies up to this size need no reservation: the connection limit bounds their memory.
-const SMALL_BODY_BYTES: u64 = 64 << 10;
+/// A body is charged this many times, because it also exists as a parsed request, as a command and
+/// as an entry of the log.
+const COPIES: usize = 4;
+/// The fixed charge of a request covers a body of this size.
+const SMALL_BODY_BYTES: usize = 512;
 
 /// The error for a request with a compressed body. It would be stored or parsed as it is, because
 /// nothing here decodes it.
@@ -47,40 +47,23 @@ pub(crate) fn content_encoding_error(request: &Request) -> Option<ApiError> {
 /// contacted. A forwarded body may be as large as `BODY_MAX_BYTES`.
 pub(crate) async fn read(
     body: Body,
-    Parts { headers, version, .. }: &Parts,
+    head: &Parts,
     app: &App,
     deadline: Instant,
 ) -> Result<Bytes, ApiError> {
     let deadline = deadline.min(Instant::now() + BODY_TIMEOUT);
-    let max_bytes = app.config.limits.body_max_bytes;
-    let has_length = headers.contains_key(header::CONTENT_LENGTH);
-    let (body, bytes) = if has_length {
-        (body, content_length(headers).min(max_bytes))
-    } else {
-        match read_prefix(body, params::is_grpc(headers), max_bytes, deadline).await {
-            PartialBody::Complete(body) => return Ok(body),
-            PartialBody::Streaming(body, bytes) => (body, bytes),
-        }
-    };
-    // Bodies that wait would fill the window of an HTTP/2 connection, and block those with a
-    // permit.
-    let wait_until = (*version != Version::HTTP_2).then_some(deadline);
-    let permit = reserve_memory(bytes, &app.limits.bodies, wait_until).await?;
-    if headers.contains_key(FORWARDED_BY) {
-        let large_permit =
-            acquire_large_body_permit(headers, max_bytes, &app.limits.large_bodies, deadline)
-                .await?;
-        let max_bytes = if large_permit.is_some() { BODY_MAX_BYTES } else { max_bytes };
-        return read_up_to(body, headers, max_bytes, deadline).await;
+    if head.headers.contains_key(FORWARDED_BY) {
+        return read_up_to(body, head, BODY_MAX_BYTES, deadline).await;
     }
-    let at_most = if permit.is_some() { bytes } else { max_bytes };
-    let read = read_up_to(body, headers, at_most, deadline).await;
-    read.map_err(|error| match error.code() {
+    // A retry would not help with a body that is larger than all memory for requests.
+    let memory_bytes = app.config.limits.requests_max_bytes / (COPIES as u64 + 1);
+    let max_bytes = app.config.limits.body_max_bytes.min(memory_bytes);
+    read_up_to(body, head, max_bytes, deadline).await.map_err(|error| match error.code() {
         ErrorCode::BodyTooLarge => {
             let me = &app.node_info.name;
             let detail = format!(
-                "the body is too large: {me} accepts at most {max_bytes} bytes (body_max_bytes); \
-                 send less at a time, or raise the limit on all nodes"
+                "the body is too large: {me} accepts at most {max_bytes} bytes (body_max_bytes, \
+                 or 4 % of memory_max_bytes); send less at a time, or raise the limit on all nodes"
             );
             ApiError::new(ErrorCode::BodyTooLarge, detail)
         }
@@ -88,96 +71,9 @@ pub(crate) async fn read(
     })
 }
 
-/// A body of unknown length.
-enum PartialBody {
-    /// A small body that arrived in one chunk, like most gRPC calls.
-    Complete(Bytes),
-    /// The body from its first byte, and how long it may be.
-    Streaming(Body, u64),
-}
-
-/// Receives the beginning of a body of unknown length.
-async fn read_prefix(
-    mut body: Body,
-    is_grpc: bool,
-    max_bytes: u64,
-    deadline: Instant,
-) -> PartialBody {
-    let mut prefix = BytesMut::new();
-    let at_most = loop {
-        // After a timeout, the caller notices it too when it reads the rest.
-        let Ok(Some(frame)) = tokio::time::timeout_at(deadline, body.frame()).await else {
-            break prefix.len() as u64;
-        };
-        let data = match frame {
-            Ok(frame) => frame.into_data().unwrap_or_default(),
-            Err(error) => {
-                return PartialBody::Streaming(
-                    Body::from_stream(stream::iter([Err::<Bytes, _>(error)])),
-                    0,
-                );
-            }
-        };
-        let is_whole = prefix.is_empty() && body.is_end_stream();
-        if is_whole && data.len() as u64 <= SMALL_BODY_BYTES.min(max_bytes) {
-            return PartialBody::Complete(data);
-        }
-        // Copied, as in `concat_chunks`.
-        prefix.extend_from_slice(&data);
-        let bytes = prefix.len() as u64;
-        if bytes > SMALL_BODY_BYTES {
-            let known =
-                if is_whole { Some(bytes) } else { grpc_length(&prefix).filter(|_| is_grpc) };
-            break known.unwrap_or(max_bytes).max(bytes).min(max_bytes);
-        }
-    };
-    let prefix = stream::iter([Ok(prefix.freeze())]);
-    PartialBody::Streaming(Body::from_stream(prefix.chain(body.into_data_stream())), at_most)
-}
-
-/// The length of a gRPC call: a flag, the length of the message, and the message.
-fn grpc_length(prefix: &[u8]) -> Option<u64> {
-    let [_, length @ ..] = *prefix.first_chunk::<5>()?;
-    Some(5 + u64::from(u32::from_be_bytes(length)))
-}
-
-/// Reserves memory for a body. Without this limit, many clients together could fill the memory
-/// before any write is admitted. `None` for a small body.
-async fn reserve_memory(
-    bytes: u64,
-    bodies: &Semaphore,
-    wait_until: Option<Instant>,
-) -> Result<Option<SemaphorePermit<'_>>, ApiError> {
-    if bytes <= SMALL_BODY_BYTES {
-        return Ok(None);
-    }
-    let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-    let permit = match wait_until {
-        Some(deadline) => {
-            let permit = tokio::time::timeout_at(deadline, bodies.acquire_many(bytes)).await;
-            permit.ok().and_then(Result::ok)
-        }
-        None => bodies.try_acquire_many(bytes).ok(),
-    };
-    let what = "other large bodies are being read";
-    Ok(Some(permit.ok_or(StoreError::Overloaded { what })?))
-}
-
-/// Waits for permission to read a body from another node that is larger than `threshold`. Only one
-/// such body is read at a time, to limit the use of memory. `None` if the body is not that large.
-pub(crate) async fn acquire_large_body_permit<'a>(
-    headers: &HeaderMap,
-    threshold: u64,
-    permits: &'a Semaphore,
-    deadline: Instant,
-) -> Result<Option<SemaphorePermit<'a>>, ApiError> {
-    if content_length(headers) <= threshold {
-        return Ok(None);
-    }
-    match tokio::time::timeout_at(deadline, permits.acquire()).await {
-        Ok(Ok(permit)) => Ok(Some(permit)),
-        _ => Err(StoreError::Overloaded { what: "another large body is being read" }.into()),
-    }
+/// The memory to charge for a body of this length.
+pub(crate) const fn charged_bytes(length: usize) -> usize {
+    if length > SMALL_BODY_BYTES { length.saturating_mul(COPIES) } else { 0 }
 }
 
 /// The value of `Content-Length`; 0 if there is none.
@@ -186,25 +82,43 @@ pub(crate) fn content_length(headers: &HeaderMap) -> u64 {
     length.and_then(|length| length.parse().ok()).unwrap_or(0)
 }
 
-/// Reads a whole body of at most `max_bytes`.
+/// Reads a whole body of at most `max_bytes`. Its bytes are charged as they arrive, and until the
+/// result is dropped.
 pub(crate) async fn read_up_to(
-    body: Body,
-    headers: &HeaderMap,
+    mut body: Body,
+    head: &Parts,
     max_bytes: u64,
     deadline: Instant,
 ) -> Result<Bytes, ApiError> {
-    let too_large = || {
-        let detail = format!("the body is too large: at most {max_bytes} bytes are accepted");
-        ApiError::new(ErrorCode::BodyTooLarge, detail)
+    let check_length = |length: u64| {
+        let detail = || format!("the body is too large: at most {max_bytes} bytes are accepted");
+        if length > max_bytes {
+            Err(ApiError::new(ErrorCode::BodyTooLarge, detail()))
+        } else {
+            Ok(())
+        }
     };
-    if content_length(headers) > max_bytes {
-        return Err(too_large());
+    check_length(content_length(&head.headers))?;
+    let mut permit = request_budget(&head.extensions).acquire(0)?;
+    // `collect` would keep every chunk until the end, and a one-byte chunk takes 40 bytes.
+    let mut joined = BytesMut::new();
+    while let Some(data) = next_chunk(&mut body, deadline).await? {
+        let length = joined.len().saturating_add(data.len());
+        check_length(length as u64)?;
+        permit.resize(charged_bytes(length))?;
+        if joined.is_empty() && body.is_end_stream() {
+            return Ok(permit.attach(data));
+        }
+        joined.extend_from_slice(&data);
     }
-    let limited = Limited::new(body, usize::try_from(max_bytes).unwrap_or(usize::MAX));
-    match tokio::time::timeout_at(deadline, concat_chunks(limited)).await {
-        Ok(Ok(whole)) => Ok(whole),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
-        Ok(Err(error)) => {
+    Ok(permit.attach(joined.freeze()))
+}
+
+async fn next_chunk(body: &mut Body, deadline: Instant) -> Result<Option<Bytes>, ApiError> {
+    match tokio::time::timeout_at(deadline, body.frame()).await {
+        Ok(None) => Ok(None),
+        Ok(Some(Ok(frame))) => Ok(Some(frame.into_data().unwrap_or_default())),
+        Ok(Some(Err(error))) => {
             let detail = format!("the body is incomplete ({error}); send the request again");
             Err(ApiError::new(ErrorCode::BadRequest, detail))
         }
@@ -216,35 +130,19 @@ pub(crate) async fn read_up_to(
     }
 }
 
-/// Concatenates the chunks of a body as they arrive. `collect` would keep every chunk until the
-/// end, and a one-byte chunk takes 40 bytes.
-async fn concat_chunks(mut body: Limited<Body>) -> Result<Bytes, BoxError> {
-    let mut joined = BytesMut::new();
-    while let Some(frame) = body.frame().await {
-        let data = frame?.into_data().unwrap_or_default();
-        if joined.is_empty() && body.is_end_stream() {
-            return Ok(data);
-        }
-        let rest = usize::try_from(body.size_hint().lower()).unwrap_or(0);
-        joined.reserve(data.len().saturating_add(rest));
-        joined.extend_from_slice(&data);
-    }
-    Ok(joined.freeze())
-}
-
 /// Parses a JSON object. `shape` is an example of it.
 pub(crate) fn parse_json_object<T: DeserializeOwned>(
     body: &Bytes,
     shape: &str,
 ) -> Result<T, ApiError> {
     let bad_json = |detail| ApiError::new(ErrorCode::BadJson, detail);
-    let json: serde_json::Value = serde_json::from_slice(body)
+    serde_json::from_slice::<IgnoredAny>(body)
         .map_err(|error| bad_json(format!("the body is not JSON ({error}); send {shape}")))?;
-    if !json.is_object() {
+    if !body.trim_ascii_start().starts_with(b"{") {
         let detail = format!("the body is JSON, but not an object; send {shape}");
         return Err(ApiError::new(ErrorCode::NotAnObject, detail));
     }
-    serde_json::from_value(json)
+    serde_json::from_slice(body)
         .map_err(|error| bad_json(format!("the body must look like {shape}: {error}")))
 }
 
@@ -252,48 +150,9 @@ pub(crate) fn parse_json_object<T: DeserializeOwned>(
 mod tests {
     use std::sync::Arc;
 
+    use futures_util::{StreamExt as _, stream};
+
     use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn only_large_bodies_wait_for_memory() {
-        let bodies = Semaphore::new(1 << 20);
-        let reserve = async |bytes| {
-            let deadline = Instant::now() + BODY_TIMEOUT;
-            reserve_memory(bytes, &bodies, Some(deadline)).await.map_err(|error| error.code())
-        };
-        let first = reserve(700_000).await.unwrap();
-        assert!(first.is_some() && reserve(1000).await.unwrap().is_none());
-        assert_eq!(reserve(400_000).await.unwrap_err(), ErrorCode::Overloaded);
-        drop(first);
-        assert!(reserve(400_000).await.unwrap().is_some());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn unknown_length_body_is_sized_by_bytes_received() {
-        for (chunks, expected) in [(0, 0), (10, 10_000), (200, 1 << 20)] {
-            let chunk = |_| Ok::<_, std::io::Error>(Bytes::from(vec![7; 1000]));
-            let body = Body::from_stream(stream::iter((0..chunks).map(chunk)));
-            let prefix = read_prefix(body, false, 1 << 20, Instant::now() + BODY_TIMEOUT).await;
-            let PartialBody::Streaming(body, bytes) = prefix else {
-                panic!("a stream may continue")
-            };
-            assert_eq!(bytes, expected);
-            assert_eq!(body.collect().await.unwrap().to_bytes().len(), chunks * 1000);
-        }
-    }
-
-    #[tokio::test]
-    async fn grpc_call_reserves_its_length_and_at_least_bytes_received() {
-        for (length, expected) in [(200_000, 200_005), (1, 100_005), (u32::MAX, 1 << 20)] {
-            let first = [&[0][..], &length.to_be_bytes(), &vec![7; 100_000]].concat();
-            let body = Body::from_stream(stream::iter([Ok::<_, std::io::Error>(first)]));
-            let prefix = read_prefix(body, true, 1 << 20, Instant::now() + BODY_TIMEOUT).await;
-            assert!(
-                matches!(prefix, PartialBody::Streaming(_, bytes) if bytes == expected),
-                "{length}"
-            );
-        }
-    }
 
     #[tokio::test]
     async fn chunks_are_freed_while_reading() {
@@ -303,23 +162,8 @@ mod tests {
             Ok::<_, std::io::Error>(Bytes::from_owner(byte.clone()))
         });
         let deadline = Instant::now() + 10 * BODY_TIMEOUT;
-        let PartialBody::Streaming(body, _) =
-            read_prefix(Body::from_stream(chunks), false, 1 << 20, deadline).await
-        else {
-            panic!("a stream may continue");
-        };
-        let whole = read_up_to(body, &HeaderMap::new(), 1 << 20, deadline).await;
+        let (head, body) = Request::new(Body::from_stream(chunks)).into_parts();
+        let whole = read_up_to(body, &head, 1 << 20, deadline).await;
         assert_eq!(whole.ok(), Some(vec![7; 100_000].into()));
-    }
-
-    #[tokio::test]
-    async fn single_chunk_fast_path_needs_small_body_within_limit() {
-        let is_whole = async |bytes, max_bytes| {
-            let prefix =
-                read_prefix(vec![7; bytes].into(), false, max_bytes, Instant::now() + BODY_TIMEOUT);
-            matches!(prefix.await, PartialBody::Complete(whole) if whole.len() == bytes)
-        };
-        assert!(is_whole(1000, 1000).await);
-        assert!(!is_whole(1001, 1000).await && !is_whole(100_000, 1 << 20).await);
     }
 }

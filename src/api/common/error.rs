@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use bitacora_admission::Exhausted;
 use bitacora_peer::{Refusal, RefusalReason};
 use bitacora_types::{NodeName, ValidationError, WriteId, whole_ms};
 use schemars::JsonSchema;
@@ -15,6 +16,9 @@ use super::names::WRITES_PREFIX;
 use super::plan::PlanJson;
 use super::receipt::ReceiptJson;
 use crate::store::{DiskSpace, ErrorCode, StoreError, UNKNOWN_OUTCOME_ADVICE, WriteOutcome};
+
+/// An explanation may quote the request, and is also logged. It is shortened to about this length.
+const DETAIL_MAX_BYTES: usize = 2 << 10;
 
 /// The error response to a request.
 #[derive(Debug, Clone)]
@@ -95,9 +99,17 @@ pub(crate) fn http_status(code: ErrorCode) -> StatusCode {
 impl ApiError {
     /// Creates an error. `detail` says what happened and what to do next.
     pub(crate) fn new(code: ErrorCode, detail: impl Into<String>) -> Self {
+        let mut detail: String = detail.into();
+        if detail.len() > DETAIL_MAX_BYTES {
+            // The end says what to do next.
+            let [head, tail] = [DETAIL_MAX_BYTES / 2, detail.len() - DETAIL_MAX_BYTES / 2];
+            let [head, tail] = [head, tail].map(|at| detail.floor_char_boundary(at));
+            detail.replace_range(head..tail, "…");
+            detail.shrink_to_fit();
+        }
         Self(Box::new(Inner {
             code,
-            detail: detail.into(),
+            detail,
             outcome: None,
             retry_after: None,
             more: Extensions::default(),
@@ -265,6 +277,7 @@ impl From<StoreError> for ApiError {
             | StoreError::NoQuorum
             | StoreError::NotLeader
             | StoreError::Overloaded { .. }
+            | StoreError::Exhausted(_)
             | StoreError::ShuttingDown
             | StoreError::BadAcks { .. }
             | StoreError::ReadTimeout { .. }
@@ -275,6 +288,12 @@ impl From<StoreError> for ApiError {
             | StoreError::LockTaken { .. }
             | StoreError::Internal { .. } => api,
         }
+    }
+}
+
+impl From<Exhausted> for ApiError {
+    fn from(exhausted: Exhausted) -> Self {
+        StoreError::from(exhausted).into()
     }
 }
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
+use bitacora_admission::Budget;
 use bitacora_os::lock;
 use bitacora_tasks::StopToken;
-use bitacora_telemetry::GaugeGuard;
 use bitacora_types::{Index, whole_ms};
 use bytes::Bytes;
 use futures_util::future::poll_immediate;
@@ -21,7 +21,7 @@ use futures_util::{StreamExt, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use serde::Serialize;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::app::{CachedChunk, FeedCache};
@@ -30,7 +30,7 @@ use super::error::ApiError;
 use super::fields::to_json;
 use super::params::{self, Param, ParamKind, Params};
 use crate::api::App;
-use crate::store::{ErrorCode, Store, StoreError};
+use crate::store::{ErrorCode, KeyChange, Store, StoreError};
 
 /// `max_staleness=` of a stream. A node that is cut off gets no new entries.
 pub(crate) const MAX_STALENESS: Param = Param::new(
@@ -54,6 +54,7 @@ const BOOKMARK_INTERVAL: Duration = Duration::from_secs(5);
 const CHUNKS_PER_MS: usize = 10;
 /// A node caches the newest chunk of at most this many feeds.
 const CACHED_FEEDS_MAX: usize = 16;
+const CACHED_CHUNK_MAX_BYTES: usize = 512 << 10;
 
 /// The format of the lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -157,21 +158,25 @@ pub(crate) trait Feed: Send + 'static {
 /// too stale or the token becomes invalid.
 pub(crate) fn stream_response(
     app: &App,
-    permit: FeedPermit,
+    budget: Budget,
     feed: impl Feed,
-    (first, next): (Chunks, Index),
+    (mut first, next): (Chunks, Index),
     (max_staleness, access): (Duration, Access),
 ) -> Response {
     let content_type = feed.content_type();
     let (store, stop, started) = (app.store.clone(), app.tasks.stop_token(), Instant::now());
     let last_bookmark = feed.has_grace_period().then_some(started);
     let applied = store.watch_applied();
+    let gauge = app.metrics.api.log_tails.increment_scoped();
+    // The client may never read it.
+    let first: Chunks = Box::new(first.next().map(|it| budget.hold(it)).into_iter().chain(first));
     let tail = FeedStream {
         feed,
         app: app.clone(),
         store,
         stop,
-        cache: app.limits.feed_cache.clone(),
+        cache: app.caches.feeds.clone(),
+        budget,
         applied,
         next,
         max_staleness,
@@ -183,8 +188,8 @@ pub(crate) fn stream_response(
     let rest = stream::unfold(Some(tail), async |tail| tail?.next_frames().await);
     let first = stream::once(std::future::ready(into_frames(first)));
     let frames = first.chain(rest).flat_map(stream::iter).map(move |frame| {
-        // Holds the permit until the client disconnects.
-        let _permit = &permit;
+        // Counts the stream until the client disconnects.
+        let _gauge = &gauge;
         Ok::<_, Infallible>(frame)
     });
     with_headers(Body::new(StreamBody::new(frames)), content_type)
@@ -200,17 +205,20 @@ pub(crate) fn with_headers(body: Body, content_type: HeaderValue) -> Response {
     response
 }
 
-/// The permit of a stream, and its share of the gauge.
-pub(crate) type FeedPermit = (OwnedSemaphorePermit, GaugeGuard);
-
-/// Acquires a stream permit. Call it before reading anything.
-pub(crate) fn acquire_permit(app: &App) -> Result<FeedPermit, ApiError> {
-    let permit = app.limits.feeds.clone().try_acquire_owned().map_err(|_| {
-        let detail = "too many clients follow the log or watch keys at this node; ask another \
-                      node, or raise connections_max";
-        ApiError::new(ErrorCode::Overloaded, detail).with_retry_after(Duration::from_secs(1))
-    })?;
-    Ok((permit, app.metrics.api.log_tails.increment_scoped()))
+/// Charges changes until the chunks that are built from them have been sent. The history may evict
+/// their values meanwhile.
+pub(crate) fn hold_changes(
+    budget: &Budget,
+    changes: &[KeyChange],
+) -> impl FnOnce(Chunks) -> Chunks + use<> {
+    let bytes =
+        |it: &KeyChange| size_of::<KeyChange>() + it.key.as_bytes().len() + it.value_bytes();
+    let permit = budget.overdraw(changes.iter().map(bytes).sum());
+    move |chunks| {
+        Box::new(chunks.inspect(move |_| {
+            let _permit = &permit;
+        }))
+    }
 }
 
 /// Takes [`MAX_STALENESS`].
@@ -235,14 +243,14 @@ pub(crate) fn resume_index(headers: &HeaderMap) -> Result<Option<Index>, ApiErro
     index.map(|index| Some(Index::new(index).next())).ok_or_else(invalid)
 }
 
-/// The client pulls one chunk at a time. A slow client holds its permit and the memory of one
-/// chunk.
+/// The client pulls one chunk at a time. A slow client holds the memory of one chunk.
 struct FeedStream<F> {
     feed: F,
     app: App,
     store: Store,
     stop: StopToken,
     cache: Arc<FeedCache>,
+    budget: Budget,
     applied: watch::Receiver<Option<Index>>,
     /// The next index to send.
     next: Index,
@@ -321,16 +329,15 @@ impl<F: Feed> FeedStream<F> {
 
     /// Reads the next chunk, or takes it from the cache.
     async fn read(&mut self) -> Result<Chunks, StoreError> {
-        let permits = &self.cache.wake_permits;
-        let permit = if self.feed.is_paced() { permits.acquire().await.ok() } else { None };
+        // A read may find nothing to send, and then nothing else would yield.
         tokio::task::yield_now().await;
-        drop(permit);
+        self.budget.wait_for_memory().await;
         let end_index = self.applied.borrow().map(Index::next);
         // Whether another stream has cached the chunk that this stream needs.
         let is_match = |text: &&CachedChunk| {
             text.from == self.next && (text.is_full || Some(text.next) == end_index)
         };
-        let cached = |name| lock(&self.cache.newest).get(name).filter(is_match).cloned();
+        let cached = |name| lock(&self.cache).get(name).filter(is_match).cloned();
         if let Some(text) = self.feed.cache_key().and_then(cached) {
             (self.next, self.is_up_to_date) = (text.next, !text.is_full);
             return Ok(Box::new(std::iter::once(text.bytes)));
@@ -340,9 +347,13 @@ impl<F: Feed> FeedStream<F> {
         self.next = next;
         // Compared with what was applied before the read: more may be applied since.
         self.is_up_to_date = !self.feed.has_pending(next, applied);
-        let (first, second) = (chunks.next(), chunks.next());
-        if let (Some(name), Some(first), None) = (self.feed.cache_key(), &first, &second) {
-            let mut newest = lock(&self.cache.newest);
+        let first = chunks.next();
+        let is_small = first.as_ref().is_some_and(|it| it.len() <= CACHED_CHUNK_MAX_BYTES);
+        // A chunk without progress, such as the last page of a first state, would match for ever.
+        let name = self.feed.cache_key().filter(|_| is_small && next > from);
+        let second = name.and_then(|_| chunks.next()).map(|it| self.budget.hold(it));
+        if let (Some(name), Some(first), None) = (name, &first, &second) {
+            let mut newest = lock(&self.cache);
             if newest.len() >= CACHED_FEEDS_MAX {
                 newest.clear();
             }

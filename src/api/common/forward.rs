@@ -12,7 +12,9 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
+use bitacora_admission::{Budget, Tenant};
 use bitacora_peer::{HttpRequest, HttpResponse, PeerError};
+use bitacora_state::BYTES_PER_COST_UNIT;
 use bitacora_telemetry::metrics::OkOrError;
 use bitacora_telemetry::{Span, TraceContext};
 use bitacora_types::{Index, NodeUrl, RaftId};
@@ -21,9 +23,10 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use tokio::time::Instant;
 
 use super::auth::access::Access;
+use super::budget::request_budget;
 use super::error::ApiError;
 use super::names::{
-    ADDRESSEE, ERROR_CODE, FORWARDED_BY, GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS,
+    ADDRESSEE, ERROR_CODE, FORWARDED_BY, FORWARDED_FOR, GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS,
     IDEMPOTENCY_KEY_HEADER, INDEX, KEY_PATH_PREFIXES, PREFER, TRACEPARENT,
 };
 use super::request_trace::trace_context;
@@ -44,6 +47,10 @@ const MEMBERSHIP_PREFIX: &str = "/v1/cluster/";
 /// The leader gets a tenth less time than is left, within these limits, so that its response can
 /// arrive in time.
 const RESPONSE_MARGIN: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(250)];
+
+/// The work of a forwarded request, besides its body, and the memory of its connection.
+const FORWARD_COST: u64 = 4;
+const CONNECTION_BYTES: usize = 32 << 10;
 
 /// Errors of a node that does not lead. The node has then changed nothing.
 const NOT_LEADER_CODES: &[ErrorCode] = &[
@@ -80,7 +87,7 @@ const FORWARDED_RESPONSE_HEADERS: [HeaderName; 8] = [
 ];
 
 /// The head of a request that this node makes itself to serve the request of a client, with the
-/// client's token.
+/// client's token and budget.
 pub(crate) fn internal_request_head(method: Method, uri: &str, client: &Parts) -> Parts {
     let (mut head, ()) = axum::http::Request::new(()).into_parts();
     (head.method, head.uri) = (method, uri.parse().unwrap_or_default());
@@ -90,6 +97,7 @@ pub(crate) fn internal_request_head(method: Method, uri: &str, client: &Parts) -
     if let Some(access) = client.extensions.get::<Access>() {
         head.extensions.insert(access.clone());
     }
+    head.extensions.insert(request_budget(&client.extensions));
     head
 }
 
@@ -107,15 +115,16 @@ pub(crate) struct Request<'a> {
     /// Whether the leader may get this request twice without harm, although it is neither a read
     /// nor a write with an id.
     pub is_idempotent: bool,
-    /// Whether it is a group of lines of a stream.
-    pub is_stream_batch: bool,
+    /// Whether it waits for a lock at the leader. Then it does not count as work in flight.
+    pub is_lock_wait: bool,
+    pub budget: Budget,
 }
 
 impl<'a> Request<'a> {
     pub(crate) fn new(head: &'a Parts, body: Bytes, deadline: Instant, may_forward: bool) -> Self {
         let Parts { method, uri, headers, .. } = head;
         let trace = trace_context(head);
-        let (is_idempotent, is_stream_batch) = (false, false);
+        let (is_idempotent, is_lock_wait) = (false, false);
         Self {
             method,
             uri,
@@ -125,7 +134,8 @@ impl<'a> Request<'a> {
             deadline,
             may_forward,
             is_idempotent,
-            is_stream_batch,
+            is_lock_wait,
+            budget: request_budget(&head.extensions),
         }
     }
 
@@ -271,8 +281,8 @@ async fn wait_and_forward(
 /// Sends the request to the leader. `None` if leadership has changed and the request may be sent to
 /// the next leader.
 ///
-/// Each of these requests has a connection of its own, so their number is limited. A leader that
-/// hangs holds up no requests for the next one.
+/// Each of these requests has a connection of its own, so a tenant has a limited number in
+/// flight. A leader that hangs holds up no requests for the next one.
 async fn send_with_permit(
     app: &App,
     leader: &Member,
@@ -281,22 +291,17 @@ async fn send_with_permit(
     response_lost: &mut bool,
 ) -> Result<Option<Result<HttpResponse, PeerError>>, ApiError> {
     let now = Instant::now();
-    let (permits, wait_until) = if request.is_stream_batch {
-        // A refusal would end the stream, so the group waits as long as it can.
-        (&app.limits.stream_forwards, request.deadline)
-    } else {
-        // A write that is sent at the last moment would only end with an unknown outcome.
-        (&app.limits.forwards, now + request.deadline.saturating_duration_since(now) / 2)
-    };
-    // Both branches are cancel-safe: a dropped `acquire` takes no permit.
+    // A write that is sent at the last moment would only end with an unknown outcome.
+    let wait_until = now + request.deadline.saturating_duration_since(now) / 2;
+    let bytes = request.body.len() as u64;
+    let cost = if request.is_lock_wait { 0 } else { FORWARD_COST + bytes / BYTES_PER_COST_UNIT };
+    // Both branches are cancel-safe: a dropped `acquire_work` takes no permit.
     let permit = tokio::select! {
         biased;
-        permit = permits.acquire() => permit.map_err(|_| StoreError::ShuttingDown)?,
-        is_moved = app.store.wait_for_leader_change(leadership, wait_until) => {
-            let what = "too many requests wait for the leader";
-            return if is_moved { Ok(None) } else { Err(StoreError::Overloaded { what }.into()) };
-        }
+        permit = request.budget.acquire_work(cost, wait_until) => permit?,
+        true = app.store.wait_for_leader_change(leadership, wait_until) => return Ok(None),
     };
+    let _connection = (request.budget.acquire_socket()?, request.budget.acquire(CONNECTION_BYTES)?);
     // When leadership changes, permits become free. They are for requests to the next leader.
     if app.store.leadership() != *leadership {
         return Ok(None);
@@ -482,6 +487,11 @@ async fn send(
     headers.insert(FORWARDED_BY, app.node_info.name_header.clone());
     if let Ok(addressee) = HeaderValue::from_str(&addressee(app, member.node)) {
         headers.insert(ADDRESSEE, addressee);
+    }
+    if let Tenant::Address(client) = request.budget.tenant()
+        && let Ok(client) = HeaderValue::try_from(client.to_string())
+    {
+        headers.insert(FORWARDED_FOR, client);
     }
     let span = Span::current();
     // If this node does not record the request, the leader still gets the client's trace context.

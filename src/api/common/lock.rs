@@ -2,17 +2,15 @@
 
 use std::time::Duration;
 
-use tokio::sync::OwnedSemaphorePermit;
+use bitacora_admission::{Budget, Exhausted, Permit};
 
-use crate::api::App;
-use crate::store::StoreError;
-
+/// Memory of the task of a waiter.
+const WAITER_BYTES: usize = 8 << 10;
 /// How long a client stays queued after its node was asked to stop, and how long it may then take
 /// to leave.
 pub(crate) const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
-/// Acquires a permit for a client that waits for a lock.
-pub(crate) fn acquire_waiter_permit(app: &App) -> Result<OwnedSemaphorePermit, StoreError> {
-    let permit = app.limits.lock_waiters.clone().try_acquire_owned();
-    permit.map_err(|_| StoreError::Overloaded { what: "too many clients wait for locks" })
+/// Charges a waiter, which may outlive its request, and the copies of its name and value.
+pub(crate) fn acquire_waiter_permit(budget: &Budget, bytes: usize) -> Result<Permit, Exhausted> {
+    budget.acquire(WAITER_BYTES + 4 * bytes)
 }

@@ -45,6 +45,8 @@ pub(crate) const ERROR_CODE: HeaderName = HeaderName::from_static("bitacora-erro
 /// Of a forwarded request: the name of the forwarding node. A forwarded request is not forwarded
 /// again.
 pub(crate) const FORWARDED_BY: HeaderName = HeaderName::from_static("bitacora-forwarded");
+/// Of a forwarded request without a token: the address of its client.
+pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("bitacora-forwarded-for");
 /// Of a forwarded request: the cluster and the raft id of the node that it is for. Another node may
 /// have this address by now.
 pub(crate) const ADDRESSEE: HeaderName = HeaderName::from_static("bitacora-addressee");

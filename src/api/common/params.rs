@@ -18,6 +18,9 @@ use crate::store::{Acks, Consistency, ErrorCode};
 /// Maximum `timeout=`.
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_mins(1);
 
+/// No route takes as many parameters.
+const PARAMS_MAX: usize = 32;
+
 /// A lease must survive the loss of a leader and some lost messages.
 const TTL_MIN: Duration = Duration::from_secs(1);
 const TTL_MAX: Duration = Duration::from_hours(24 * 365);
@@ -170,6 +173,9 @@ impl Params {
         let mut params: Vec<(String, Vec<u8>)> = Vec::new();
         let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
         for pair in pairs {
+            if params.len() >= PARAMS_MAX {
+                return Err(bad_parameter("query", "has more parameters than any route takes"));
+            }
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = percent_decode_str(name).decode_utf8_lossy().into_owned();
             if params.iter().any(|(other, _)| *other == name) {

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use bitacora_admission::{Budget, Exhausted};
 use bitacora_telemetry::TraceContext;
 use bitacora_telemetry::metrics::{ReadConsistency, ReadResult};
 use bitacora_types::whole_ms;
+use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
 use super::auth::access::Access;
@@ -32,26 +34,43 @@ pub(crate) async fn read_or_forward<T>(
     forward::serve_or_forward(app, request, serve).await
 }
 
-/// Runs a long read outside of the runtime's thread, a few at a time.
+/// Runs a long read outside of the runtime's thread, a few at a time for each tenant. `read` should
+/// take its view itself: while it waits, a view would keep old versions of keys in memory.
 pub(crate) async fn run_blocking<T: Send + 'static>(
     app: &App,
+    budget: &Budget,
     deadline: Instant,
     read: impl FnOnce(&Store) -> T + Send + 'static,
 ) -> Result<T, StoreError> {
-    let timed_out = |why: &str| StoreError::ReadTimeout { reason: why.to_owned() };
-    let permit = timeout_at(deadline, app.limits.history_reads.clone().acquire_owned());
-    let Ok(Ok(permit)) = permit.await else {
-        return Err(timed_out("other historical reads are still running"));
-    };
-    let store = app.store.clone();
+    let (permit, store) = (budget.acquire_scan(deadline).await?, app.store.clone());
     let task = move || {
         // Kept to the end of the read, also if the client has gone.
         let _permit = permit;
         read(&store)
     };
-    let result = timeout_at(deadline, app.tasks.spawn_blocking("read-past", task)).await;
-    let result = result.map_err(|_| timed_out("there are many changes to scan"))?;
+    let result = timeout_at(deadline, app.tasks.spawn_blocking("long-read", task)).await;
+    let reason = "there are many keys or changes to scan".to_owned();
+    let result = result.map_err(|_| StoreError::ReadTimeout { reason })?;
     result.map_err(|failure| StoreError::Internal { reason: failure.to_string() })
+}
+
+/// Like [`run_blocking`] for the text of a response, which is charged from when it exists: its
+/// request may have to wait for its turn.
+pub(crate) async fn encode_blocking(
+    app: &App,
+    budget: &Budget,
+    deadline: Instant,
+    encode: impl FnOnce(&Store) -> String + Send + 'static,
+) -> Result<Bytes, StoreError> {
+    let charged = budget.clone();
+    let encode = move |store: &Store| {
+        charged.admit()?;
+        let text = encode(store);
+        Ok::<_, Exhausted>((charged.acquire(text.len())?, text))
+    };
+    // The caller returns it in this turn, and then the server charges it.
+    let (_permit, text) = run_blocking(app, budget, deadline, encode).await??;
+    Ok(text.into())
 }
 
 pub(crate) fn record_read(

@@ -1,5 +1,6 @@
 //! The path of a write in both APIs: admits it, proposes or forwards it, and counts its result.
 
+use bitacora_admission::{Budget, Exhausted, Permit};
 use bitacora_state::command::Command;
 use bitacora_telemetry::TraceContext;
 use bitacora_telemetry::metrics::{WriteOp, WriteResult};
@@ -12,6 +13,9 @@ use super::on_drop::OnDrop;
 use super::params;
 use crate::api::App;
 use crate::store::{Acks, ErrorCode, Event, Receipt, WriteOptions, WriteOutcome};
+
+/// Memory of a condition or an operation, in all its copies and without its key and value.
+const ELEMENT_BYTES: usize = 512;
 
 /// The receipt of a write, the response of the leader, or an error.
 pub(crate) type ServedWrite = Result<Served<Receipt>, ApiError>;
@@ -27,14 +31,16 @@ pub(crate) async fn submit(
     let id = params::idempotency_key(request.headers)?;
     let command = if id.is_some() { &command.clone().with_write_id(id.clone()) } else { command };
     let bytes = request.body.len();
-    let admitted = app.store.admit(1, bytes)?;
+    let _permit = charge_elements(&request.budget, command)?;
+    let _pending = app.metrics.api.proposals_pending.increment_scoped();
     let options = WriteOptions {
+        budget: request.budget.clone(),
         principal: access.principal(),
         acks,
         trace: request.trace,
         deadline: request.deadline,
     };
-    let write = || app.store.write(&admitted, command, &options);
+    let write = || app.store.write(command, &options);
     let served = forward::serve_or_forward(app, request, write).await;
     let served = served.map_err(|error| error.with_status_link(id.as_ref()));
     let served = served.inspect_err(|error| log_failure(app, command, error.code()))?;
@@ -42,6 +48,13 @@ pub(crate) async fn submit(
         app.metrics.api.write_bytes.add(bytes as u64);
     }
     Ok(served)
+}
+
+/// Charges the conditions and operations of a transaction, which take more memory than their text.
+pub(crate) fn charge_elements(budget: &Budget, command: &Command) -> Result<Permit, Exhausted> {
+    let count =
+        if let Command::Txn(txn) = command.without_write_id() { txn.element_count() } else { 0 };
+    budget.acquire(count.saturating_mul(ELEMENT_BYTES))
 }
 
 fn log_failure(app: &App, command: &Command, code: ErrorCode) {

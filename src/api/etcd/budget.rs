@@ -1,38 +1,57 @@
 //! Memory budget for responses. An etcd client may request all keys at once, in one message.
 
-use bitacora_types::Index;
-use bytes::Bytes;
-use tokio::sync::OwnedSemaphorePermit;
+use std::sync::{Arc, Weak};
 
-use super::errors::FUTURE_REVISION;
+use bitacora_admission::{Budget, Permit, WorkPermit};
+use bitacora_types::Index;
+use tokio::time::Instant;
+
+use super::errors::{FUTURE_REVISION, TIMED_OUT};
 use super::proto::{RangeRequest, RangeResponse};
 use super::status::Status;
-use crate::api::App;
+use super::translate::range::Selection;
 use crate::api::common::error::ApiError;
 use crate::api::common::names::INDEX;
 use crate::store::{ErrorCode, StateView, StoreError};
 
-/// Smaller responses are not counted: the connection limit bounds their memory.
-const SMALL_BYTES: usize = 64 << 10;
+/// Smaller responses are charged only when they are encoded.
+const SMALL_BYTES: usize = 4 << 10;
 /// Maximum size of a response to a forwarded call. Above it, the follower reads its own state.
-const FORWARDED_MAX_BYTES: usize = 4 << 20;
+pub(super) const FORWARDED_MAX_BYTES: usize = 4 << 20;
 
-/// The memory of one response.
+/// Maximum size of a protobuf message.
+const MESSAGE_MAX_BYTES: u64 = i32::MAX as u64;
+
+/// The memory and the time for building one response.
 pub(super) struct ResponseBudget {
-    app: App,
+    budget: Budget,
     is_forwarded: bool,
     estimated_bytes: usize,
-    permits: Vec<OwnedSemaphorePermit>,
+    permit: Option<Permit>,
+    /// For a read on another thread: gone when nobody waits for its result.
+    waiter: Option<Weak<()>>,
 }
 
 impl ResponseBudget {
-    pub(super) fn new(app: App, is_forwarded: bool) -> Self {
-        Self { app, is_forwarded, estimated_bytes: 0, permits: Vec::new() }
+    pub(super) fn new(budget: Budget, is_forwarded: bool) -> Self {
+        Self { budget, is_forwarded, estimated_bytes: 0, permit: None, waiter: None }
     }
 
     /// The estimated size of the response so far.
     pub(super) const fn estimated_bytes(&self) -> usize {
         self.estimated_bytes
+    }
+
+    /// Waits until the tenant may use one more thread; `None` at the deadline.
+    pub(super) async fn acquire_scan(&self, deadline: Instant) -> Option<WorkPermit> {
+        self.budget.acquire_scan(deadline).await.ok()
+    }
+
+    /// Makes reads stop when the result is dropped.
+    pub(super) fn cancel_on_drop(&mut self) -> Arc<()> {
+        let waiter = Arc::new(());
+        self.waiter = Some(Arc::downgrade(&waiter));
+        waiter
     }
 
     /// Reads a range as a part of the response. The caller has checked the client's rights.
@@ -41,59 +60,71 @@ impl ResponseBudget {
         view: &StateView,
         range: &RangeRequest,
     ) -> Result<RangeResponse, Status> {
-        let keys = range.key_range()?;
-        let selection = match range.revision_index() {
-            None => range.select(view.range(&keys)),
-            Some(at) => range
-                .select(view.range_at(check_revision(view, at)?, &keys).map_err(StoreError::from)?),
-        };
-        self.reserve(selection.estimated_bytes(), view)?;
+        let selection = self.select(view, range)?;
+        self.copy(selection)
+    }
+
+    /// Copies keys into a message, and charges them again: the message and its encoding exist at
+    /// the same time.
+    pub(super) fn copy(&mut self, selection: Selection<'_>) -> Result<RangeResponse, Status> {
+        self.reserve(selection.estimated_bytes())?;
         Ok(selection.response())
     }
 
-    fn reserve(&mut self, bytes: usize, view: &StateView) -> Result<(), Status> {
-        self.estimated_bytes = self.estimated_bytes.saturating_add(bytes);
-        let (responses, max_kib) = &self.app.limits.response_budget;
-        let too_long = |max_mib: usize| {
-            let detail = format!(
-                "the response would have more than {max_mib} MiB; set a limit, and continue after \
-                 the last key"
-            );
-            ApiError::new(ErrorCode::BadParameter, detail)
+    /// Finds the keys of a range, and charges them once.
+    pub(super) fn select<'a>(
+        &mut self,
+        view: &'a StateView,
+        range: &RangeRequest,
+    ) -> Result<Selection<'a>, Status> {
+        let keys = range.key_range()?;
+        let is_wanted = || self.waiter.as_ref().is_none_or(|waiter| waiter.strong_count() > 0);
+        let selection = match range.revision_index() {
+            None => range.select(view.range(&keys).take_while(|_| is_wanted())),
+            Some(at) => {
+                let found = view.range_at(check_revision(view, at)?, &keys);
+                range.select(found.map_err(StoreError::from)?.take_while(|_| is_wanted()))
+            }
         };
-        if self.estimated_bytes >> 10 >= *max_kib as usize {
-            return Err(too_long(*max_kib as usize >> 10).into());
+        if !is_wanted() {
+            return Err(TIMED_OUT.into());
         }
+        let bytes = selection.estimated_bytes();
+        self.estimated_bytes = self.estimated_bytes.saturating_add(bytes);
         if self.is_forwarded && self.estimated_bytes > FORWARDED_MAX_BYTES {
             let index = view.next_index().previous().unwrap_or_default();
-            return Err(too_long(FORWARDED_MAX_BYTES >> 20)
-                .with_header(INDEX, &index.to_string())
-                .into());
+            let error = too_long(FORWARDED_MAX_BYTES as u64).with_header(INDEX, &index.to_string());
+            return Err(error.into());
         }
-        if self.estimated_bytes > SMALL_BYTES {
-            let kib = u32::try_from(bytes >> 10).unwrap_or(u32::MAX);
-            let permit = responses.clone().try_acquire_many_owned(kib);
-            let what = "other clients are reading long responses";
-            self.permits.push(permit.map_err(|_| StoreError::Overloaded { what })?);
+        self.reserve(bytes)?;
+        Ok(selection)
+    }
+
+    fn reserve(&mut self, bytes: usize) -> Result<(), Status> {
+        if self.estimated_bytes <= SMALL_BYTES {
+            return Ok(());
+        }
+        let held: usize = self.permit.as_ref().map_or(0, Permit::bytes);
+        let total = held.saturating_add(bytes);
+        // The request and its connection hold some memory too, so no retry could get all of it.
+        let max = (self.budget.memory_max_bytes() / 8 * 7).min(MESSAGE_MAX_BYTES);
+        if total as u64 > max {
+            return Err(too_long(max).into());
+        }
+        match &mut self.permit {
+            Some(permit) => permit.resize(total)?,
+            None => self.permit = Some(self.budget.acquire(total)?),
         }
         Ok(())
     }
+}
 
-    /// Keeps the memory reserved until the client has read the whole response.
-    pub(super) fn hold_until_sent(self, response: Bytes) -> Bytes {
-        struct Charged {
-            bytes: Bytes,
-            _permits: Vec<OwnedSemaphorePermit>,
-        }
-
-        impl AsRef<[u8]> for Charged {
-            fn as_ref(&self) -> &[u8] {
-                &self.bytes
-            }
-        }
-
-        Bytes::from_owner(Charged { bytes: response, _permits: self.permits })
-    }
+fn too_long(max_bytes: u64) -> ApiError {
+    let detail = format!(
+        "the response would need more than {} MiB; set a limit, and continue after the last key",
+        max_bytes >> 20
+    );
+    ApiError::new(ErrorCode::BadParameter, detail)
 }
 
 /// The revision of a state as etcd counts it: 1 before the first change.

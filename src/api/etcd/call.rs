@@ -4,6 +4,7 @@ use axum::extract::Request;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
 use axum::http::{self, HeaderMap, HeaderValue, Uri};
+use bitacora_admission::Budget;
 use bitacora_state::command::txn::{TxnOpResult, TxnResult};
 use bitacora_state::command::{Command, Outcome};
 use bitacora_telemetry::TraceContext;
@@ -22,6 +23,7 @@ use super::translate::range::to_i64;
 use super::translate::txn::changed_any_key;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
+use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::names::{ETCD_PREFIX, FORWARDED_BY, INDEX, TERM};
@@ -39,6 +41,7 @@ const SMALL_MAX_BYTES: u64 = 64 << 10;
 pub(super) struct Call {
     pub app: App,
     pub access: Access,
+    pub budget: Budget,
     pub deadline: Instant,
     pub trace: Option<TraceContext>,
     pub encoding: Encoding,
@@ -53,6 +56,7 @@ impl Call {
     pub(super) fn new(app: App, head: Parts) -> Self {
         Self {
             access: Access::from_extensions(&app, &head.extensions),
+            budget: request_budget(&head.extensions),
             deadline: Instant::now() + app.config.limits.request_timeout,
             trace: trace_context(&head),
             encoding: Encoding::from_headers(&head.headers),
@@ -78,13 +82,16 @@ impl Call {
             BodyLimit::Large => {
                 (body::read(body, &head, &app, deadline).await?, app.config.limits.body_max_bytes)
             }
-            BodyLimit::Small => (
-                body::read_up_to(body, &head.headers, SMALL_MAX_BYTES, deadline).await?,
-                SMALL_MAX_BYTES,
-            ),
+            BodyLimit::Small => {
+                (body::read_up_to(body, &head, SMALL_MAX_BYTES, deadline).await?, SMALL_MAX_BYTES)
+            }
         };
         let call = Self::new(app, head);
-        let body = call.encoding.decompress(body, max_bytes)?;
+        let length = body.len();
+        let mut body = call.encoding.decompress(body, max_bytes)?;
+        if body.len() != length {
+            body = call.budget.acquire(body::charged_bytes(body.len()))?.attach(body);
+        }
         let message = call.encoding.decode(&body)?;
         Ok((Self { deadline, body, ..call }, message))
     }
@@ -132,7 +139,7 @@ impl Call {
     }
 
     pub(super) fn response_budget(&self) -> ResponseBudget {
-        ResponseBudget::new(self.app.clone(), self.headers.contains_key(FORWARDED_BY))
+        ResponseBudget::new(self.budget.clone(), self.headers.contains_key(FORWARDED_BY))
     }
 
     /// Calls `read` after a read barrier if this node leads. Otherwise forwards the call.
@@ -163,7 +170,7 @@ impl Call {
         let served =
             write::submit(&self.app, &self.forward_request(), &self.access, command, None).await;
         let Receipt { position, outcome, .. } = match count(served)? {
-            Served::Forwarded(response) => return Ok(Reply::Forwarded(response)),
+            Served::Forwarded(response) => return Ok(Reply::Encoded(response)),
             Served::Local(receipt) => receipt,
         };
         let (result, index) = (to_txn_result(outcome), position.index);
@@ -190,7 +197,8 @@ impl Call {
             deadline: self.deadline,
             may_forward: true,
             is_idempotent: false,
-            is_stream_batch: false,
+            is_lock_wait: false,
+            budget: self.budget.clone(),
         }
     }
 }
@@ -203,6 +211,7 @@ fn to_txn_result(outcome: Outcome) -> TxnResult {
         Outcome::Deleted { previous } => {
             TxnOpResult::Deleted { count: u64::from(previous.is_some()) }
         }
+        // The commands of etcd's methods have no other outcome, and no response needs one.
         _ => TxnOpResult::Evicted,
     };
     TxnResult { succeeded: true, results: vec![result] }

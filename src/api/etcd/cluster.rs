@@ -114,23 +114,23 @@ pub(super) async fn defragment(_: Call, _: Empty) -> Result<Reply<HeaderResponse
 }
 
 /// Nodes have the same hash at the same revision. The response to `Hash` is a part of this one.
+/// It needs the right to read all keys: a client could guess a value from the hashes around it.
 pub(super) async fn hash_kv(
     call: Call,
     request: HashKvRequest,
 ) -> Result<Reply<HashKvResponse>, Status> {
-    // A client could compare the hashes before and after a write, and guess the written value.
-    call.access.check(Permission::ReadAllKeys)?;
-    let at = range::revision_index(request.revision);
-    let view = call.app.store.state_view(Consistency::Stale).value;
-    call.access.revalidate(&call.app)?;
-    let (revision, compacted) = (budget::revision(&view), call.app.store.compacted_index());
-    let at = budget::check_revision(&view, at.unwrap_or(revision))?;
-    let hash = move |_: &Store| {
-        let all = KeyRange::all();
-        let digests = view.range_at(at, &all)?.map(|(_, entry)| entry.digest());
-        Ok::<_, StoreError>(digests.fold(0, u128::wrapping_add))
+    let hash = move |store: &Store| {
+        let (view, all) = (store.state_view(Consistency::Stale).value, KeyRange::all());
+        let revision = budget::revision(&view);
+        let at = range::revision_index(request.revision).unwrap_or(revision);
+        let at = budget::check_revision(&view, at)?;
+        let digests = view.range_at(at, &all).map_err(StoreError::from)?.map(|(_, it)| it.digest());
+        Ok::<_, Status>((digests.fold(0, u128::wrapping_add), revision, at))
     };
-    let hash = read::run_blocking(&call.app, call.deadline, hash).await??;
+    let (hash, revision, at) =
+        read::run_blocking(&call.app, &call.budget, call.deadline, hash).await??;
+    call.access.revalidate(&call.app)?;
+    let compacted = call.app.store.compacted_index();
     Ok(Reply::new(HashKvResponse {
         header: Some(header(&call.app, revision)),
         hash: u32::try_from(hash & u128::from(u32::MAX)).unwrap_or_default(),
@@ -170,7 +170,7 @@ pub(super) async fn authenticate(app: App, request: Request) -> Result<Response,
     // This call needs no token, so a large body is not read.
     let (head, body) = request.into_parts();
     let deadline = Instant::now() + app.config.limits.request_timeout;
-    let body = body::read_up_to(body, &head.headers, AUTHENTICATE_MAX_BYTES, deadline).await?;
+    let body = body::read_up_to(body, &head, AUTHENTICATE_MAX_BYTES, deadline).await?;
     let encoding = Encoding::from_headers(&head.headers);
     let AuthenticateRequest { password, .. } =
         encoding.decode(&encoding.decompress(body, AUTHENTICATE_MAX_BYTES)?)?;

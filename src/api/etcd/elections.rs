@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::HeaderValue;
 use axum::response::Response;
+use bitacora_admission::Budget;
 use bitacora_types::{Index, Key, KeyEntry};
 use bytes::Bytes;
 use http_body::Frame;
@@ -72,7 +73,7 @@ pub(super) async fn leader(
 ) -> Result<Reply<LeaderResponse>, Status> {
     let name = readable_name(&call, request)?;
     match call.read_on_leader(|| call.app.store.lock_queue(&name)).await? {
-        Served::Forwarded(response) => Ok(Reply::Forwarded(response)),
+        Served::Forwarded(response) => Ok(Reply::Encoded(response)),
         Served::Local(queue) => {
             let header = call.header();
             Ok(Reply::new(leader_response(header, queue.first().ok_or(ELECTION_NO_LEADER)?)))
@@ -96,7 +97,6 @@ fn leader_response(header: ResponseHeader, (key, entry): &(Key, KeyEntry)) -> Le
 pub(super) async fn observe(app: App, request: Request) -> Result<Response, Status> {
     let (call, request) = Call::read_request(app, Method::Observe.spec().body, request).await?;
     let (app, encoding, name) = (&call.app, call.encoding, readable_name(&call, request)?);
-    let permit = feed::acquire_permit(app)?;
     // The stream must not begin with a leader that has resigned before this call.
     let probe = RangeRequest {
         key: lock_key_range(&name).start,
@@ -110,16 +110,18 @@ pub(super) async fn observe(app: App, request: Request) -> Result<Response, Stat
         .unwrap_or_default();
     app.store.wait_until_applied(revision, call.deadline).await?;
 
-    let mut observer = Observer { app: app.clone(), encoding, name, leader: None };
+    let mut observer =
+        Observer { app: app.clone(), budget: call.budget.clone(), encoding, name, leader: None };
     let next = app.store.next_index();
     let first: Chunks = Box::new(observer.current_leader()?.into_iter());
     let limits = (MAX_STALENESS_DEFAULT, call.access);
-    Ok(feed::stream_response(app, permit, observer, (first, next), limits))
+    Ok(feed::stream_response(app, call.budget, observer, (first, next), limits))
 }
 
 /// A client that observes an election.
 struct Observer {
     app: App,
+    budget: Budget,
     encoding: Encoding,
     name: Vec<u8>,
     /// The last one that the client got.
@@ -156,7 +158,7 @@ impl Feed for Observer {
             Err(StoreError::ChangesForgotten { first }) => (Vec::new(), first),
             found => found?,
         };
-        let mut responses = Vec::new();
+        let (hold, mut responses) = (feed::hold_changes(&self.budget, &changes), Vec::new());
         for change in changes {
             // The client also gets a value that the leader has replaced since.
             let updates_leader =
@@ -168,7 +170,7 @@ impl Feed for Observer {
             }
         }
         responses.extend(self.current_leader()?);
-        Ok((Box::new(responses.into_iter()), next))
+        Ok((hold(Box::new(responses.into_iter())), next))
     }
 
     fn bookmark(&self, _: Option<Index>, _: Option<Duration>) -> Option<Bytes> {

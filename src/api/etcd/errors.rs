@@ -44,9 +44,9 @@ errors! {
     DUPLICATE_WATCH = InvalidArgument "mvcc: duplicate watch ID provided on the WatchStream";
     /// The range of a watch ends before it begins.
     EMPTY_RANGE = InvalidArgument "mvcc: watcher range is empty";
-    /// Too many watches in a stream, or in all streams of a node.
+    /// The client's share of the node's memory is in use.
     TOO_MANY_WATCHES = ResourceExhausted
-        "etcdserver: too many watches; use another stream, or another node";
+        "etcdserver: too many watches; use another node";
     /// More than 9,000,000,000 seconds.
     TTL_TOO_LARGE = OutOfRange "etcdserver: too large lease TTL";
     /// The lease has expired, was revoked or never existed.

@@ -12,6 +12,7 @@ use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, Version, header};
 use axum::response::Response;
+use bitacora_admission::{Budget, Exhausted, Permit};
 use bytes::{Bytes, BytesMut};
 use http_body::Frame;
 use http_body_util::BodyExt;
@@ -21,6 +22,7 @@ use super::errors::{STOPPED, TOO_LARGE};
 use super::method::Method;
 use super::proto::rpc::Code;
 use super::status::{Status, to_etcd_error};
+use crate::api::common::body::charged_bytes;
 use crate::api::common::error::ApiError;
 use crate::api::common::names::{ETCD_PREFIX, GRPC_STATUS};
 use crate::api::common::params::TIMEOUT_MAX;
@@ -122,11 +124,12 @@ pub(super) struct MessageStream {
     body: Body,
     /// What has arrived of the next message.
     buffer: BytesMut,
+    permit: Permit,
 }
 
 impl MessageStream {
-    pub(super) fn new(body: Body) -> Self {
-        Self { body, buffer: BytesMut::new() }
+    pub(super) fn new(body: Body, budget: &Budget) -> Result<Self, Exhausted> {
+        Ok(Self { body, buffer: BytesMut::new(), permit: budget.acquire(0)? })
     }
 
     /// The next message in its frame; `None` after the last one. Cancel-safe.
@@ -138,6 +141,9 @@ impl MessageStream {
             match self.body.frame().await {
                 Some(Ok(frame)) => {
                     self.buffer.extend_from_slice(&frame.into_data().unwrap_or_default());
+                    // The buffer keeps its capacity.
+                    self.permit
+                        .resize(charged_bytes(self.buffer.len()).max(self.permit.bytes()))?;
                 }
                 Some(Err(error)) => {
                     return Err(ApiError::new(ErrorCode::BadRequest, error.to_string()).into());

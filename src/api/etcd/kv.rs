@@ -1,15 +1,18 @@
 //! The KV service: `POST /v3/kv/…`.
 
 use axum::http::HeaderMap;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
 use bitacora_state::command::Command;
 use bitacora_state::command::txn::{TxnOp, TxnResult};
 use bitacora_telemetry::metrics::{ReadResult, WriteOp};
 use bitacora_types::Index;
 use tokio::time::Instant;
 
-use super::budget::{self, ResponseBudget};
+use super::budget::{self, FORWARDED_MAX_BYTES, ResponseBudget};
 use super::call::{Call, header};
 use super::errors::{COMPACTED, FUTURE_REVISION};
+use super::large_range::LargeRange;
 use super::proto::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
@@ -20,12 +23,14 @@ use super::translate::range::to_i64;
 use super::translate::txn::{HistoricalRanges, changed_any_key};
 use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::forward::{self, Served};
-use crate::api::common::read;
-use crate::store::{Consistency, ErrorCode, ReadOutput, StateView, StoreError};
+use crate::api::common::{read, write};
+use crate::store::{Consistency, ErrorCode, ReadOutput, StateView, Store, StoreError};
 
 /// Ranges with more keys, or with more bytes of values, are read outside of the runtime's thread.
 const INLINE_KEYS_MAX: usize = 1000;
 const INLINE_MAX_BYTES: usize = 1 << 20;
+/// Memory of a range of a transaction and of its empty response, in all their copies.
+const RANGE_BYTES: usize = 1 << 10;
 
 pub(super) async fn range(
     call: Call,
@@ -33,9 +38,27 @@ pub(super) async fn range(
 ) -> Result<Reply<RangeResponse>, Status> {
     let ranges = [request.clone()];
     let find = move |view: &StateView, budget: &mut ResponseBudget, header| {
-        Ok(RangeResponse { header: Some(header), ..budget.read_range(view, &request)? })
+        let selection = budget.select(view, &request)?;
+        // Detached keys keep their values in memory, and `keys_only` is not charged for those.
+        let is_large = selection.estimated_bytes() > FORWARDED_MAX_BYTES && !request.keys_only;
+        let (response, large) = if is_large {
+            let (response, items) = selection.detach();
+            (response, Some(LargeRange::new(items)))
+        } else {
+            (budget.copy(selection)?, None)
+        };
+        Ok((RangeResponse { header: Some(header), ..response }, large))
     };
-    serve_read(&call, &ranges, find).await
+    Ok(match serve_read(&call, &ranges, find).await? {
+        Reply::Local { message: (head, Some(large)), mut headers, budget: Some(budget) } => {
+            headers.insert(CONTENT_TYPE, call.encoding.content_type());
+            Reply::Encoded((headers, large.into_body(&head, call.encoding, budget)).into_response())
+        }
+        Reply::Local { message: (message, _), headers, budget } => {
+            Reply::Local { message, headers, budget }
+        }
+        Reply::Encoded(response) => Reply::Encoded(response),
+    })
 }
 
 /// Serves a call that reads some of these ranges and writes nothing. Counts the read, and adds the
@@ -50,8 +73,8 @@ async fn serve_read<T: Send + 'static>(
     let started = Instant::now();
     let is_stale = !ranges.is_empty() && ranges.iter().all(|range| range.serializable);
     let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
-    let (app, mut budget, member_id) = (call.app.clone(), call.response_budget(), call.member_id());
-    let find = move |view: &StateView| {
+    let (app, member_id) = (call.app.clone(), call.member_id());
+    let find = move |view: &StateView, mut budget| {
         let header = ResponseHeader { member_id, ..header(&app, view.revision()) };
         Ok((find(view, &mut budget, header)?, budget))
     };
@@ -59,7 +82,7 @@ async fn serve_read<T: Send + 'static>(
     let count = |result| read::record_read(&call.app, consistency, result, call.trace, started);
     match served.inspect_err(|_| count(ReadResult::Error))? {
         // The leader has counted it.
-        Served::Forwarded(response) => Ok(Reply::Forwarded(response)),
+        Served::Forwarded(response) => Ok(Reply::Encoded(response)),
         Served::Local(found) => {
             count(ReadResult::Ok);
             let mut headers = HeaderMap::new();
@@ -75,7 +98,7 @@ async fn with_fresh_state<T: Send + 'static>(
     call: &Call,
     ranges: &[RangeRequest],
     consistency: Consistency,
-    find: impl FnOnce(&StateView) -> Result<T, Status> + Send + 'static,
+    find: impl FnOnce(&StateView, ResponseBudget) -> Result<T, Status> + Send + 'static,
 ) -> Result<Served<ReadOutput<T>>, Status> {
     check_rights(call, ranges)?;
     if consistency != Consistency::Stale
@@ -86,14 +109,19 @@ async fn with_fresh_state<T: Send + 'static>(
         let Some(index) = index else { return Ok(Served::Forwarded(response)) };
         call.app.store.wait_until_applied(index, call.deadline).await?;
     }
-    let ReadOutput { value: view, index, staleness } = call.app.store.state_view(consistency);
-    call.access.revalidate(&call.app)?;
-    let value = if can_read_inline(&view, ranges) {
-        find(&view)?
-    } else {
-        read::run_blocking(&call.app, call.deadline, move |_| find(&view)).await??
+    let read = move |store: &Store, budget| {
+        let ReadOutput { value: view, index, staleness } = store.state_view(consistency);
+        find(&view, budget).map(|value| ReadOutput { value, index, staleness })
     };
-    Ok(Served::Local(ReadOutput { value, index, staleness }))
+    let (store, mut budget) = (&call.app.store, call.response_budget());
+    let found = if store.with_state(|state| can_read_inline(state, ranges)) {
+        read(store, budget)
+    } else {
+        let _waiter = budget.cancel_on_drop();
+        read::run_blocking(&call.app, &call.budget, call.deadline, |it| read(it, budget)).await?
+    };
+    call.access.revalidate(&call.app)?;
+    Ok(Served::Local(found?))
 }
 
 fn check_rights(call: &Call, ranges: &[RangeRequest]) -> Result<(), Status> {
@@ -146,7 +174,7 @@ pub(super) async fn compact(
         Ok(before > budget::revision(&call.app.store.state_view(Consistency::Linearizable).value))
     };
     match call.read_before_write(is_future).await? {
-        Served::Forwarded(response) => return Ok(Reply::Forwarded(response)),
+        Served::Forwarded(response) => return Ok(Reply::Encoded(response)),
         Served::Local(true) => return Err(FUTURE_REVISION.into()),
         Served::Local(false) => {}
     }
@@ -163,9 +191,12 @@ pub(super) async fn compact(
 pub(super) async fn txn(call: Call, mut request: TxnRequest) -> Result<Reply<TxnResponse>, Status> {
     let command = Command::Txn(request.to_txn()?);
     let mut ranges: Vec<_> = request.ranges().into_iter().map(|range| range.clone()).collect();
+    let _permits = (
+        write::charge_elements(&call.budget, &command)?,
+        call.budget.acquire(ranges.len() * RANGE_BYTES)?,
+    );
     if request.is_read_only() {
         call.app.store.check_rights(call.access.principal().as_ref(), &command)?;
-        let _admitted = call.app.store.admit(1, call.body.len())?;
         return serve_read(&call, &ranges, |view, budget, header| {
             read_txn(request, view, budget, header)
         })
@@ -173,7 +204,7 @@ pub(super) async fn txn(call: Call, mut request: TxnRequest) -> Result<Reply<Txn
     }
     ranges.retain(|range| range.revision_index().is_some());
     let (mut historical, budget) = match read_historical(&call, ranges).await? {
-        Served::Forwarded(response) => return Ok(Reply::Forwarded(response)),
+        Served::Forwarded(response) => return Ok(Reply::Encoded(response)),
         Served::Local(read) => read,
     };
     let store = call.app.store.clone();
@@ -217,19 +248,18 @@ async fn read_historical(
 ) -> Result<Served<(HistoricalRanges, ResponseBudget)>, Status> {
     let mut budget = call.response_budget();
     if ranges.is_empty() {
-        return Ok(Served::Local((Vec::new(), budget)));
+        return Ok(Served::Local((HistoricalRanges::new(), budget)));
     }
     check_rights(call, &ranges)?;
-    let _admitted = call.app.store.admit(1, call.body.len())?;
-    let view = || Ok(call.app.store.state_view(Consistency::Linearizable).value);
-    let view = match call.read_before_write(view).await? {
-        Served::Forwarded(response) => return Ok(Served::Forwarded(response)),
-        Served::Local(view) => view,
-    };
-    let find = move |_: &_| {
+    if let Served::Forwarded(response) = call.read_before_write(|| Ok(())).await? {
+        return Ok(Served::Forwarded(response));
+    }
+    let _waiter = budget.cancel_on_drop();
+    let find = move |store: &Store| {
+        let view = store.state_view(Consistency::Linearizable).value;
         let read = |range| budget.read_range(&view, &range).map(|found| (range, found));
         let historical = ranges.into_iter().map(read).collect::<Result<_, _>>()?;
         Ok(Served::Local((historical, budget)))
     };
-    read::run_blocking(&call.app, call.deadline, find).await?
+    read::run_blocking(&call.app, &call.budget, call.deadline, find).await?
 }

@@ -6,6 +6,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::Response;
+use bitacora_admission::Class;
 use bitacora_state::command::Command;
 use bitacora_state::command::txn::{TxnOp, TxnOpResult, TxnResult};
 use bitacora_telemetry::metrics::WriteOp;
@@ -13,7 +14,6 @@ use bitacora_types::LeaseId;
 use futures_util::{StreamExt, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::call::Call;
 use super::encoding::Encoding;
@@ -28,7 +28,6 @@ use super::reply::Reply;
 use super::status::Status;
 use super::translate::range::{to_i64, to_lease_id};
 use crate::api::App;
-use crate::api::common::auth::access::Permission;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::Served;
 use crate::api::common::read;
@@ -88,8 +87,7 @@ pub(super) async fn keep_alive(
     let (app, access, lease) = (&call.app, &call.access, to_lease_id(request.id));
     let keep_alive = || {
         let Some(lease) = lease else { return Ok(0) };
-        access.check_lease(app, lease)?;
-        match app.store.keep_alive(lease) {
+        match app.store.keep_alive(access.principal().as_ref(), lease) {
             Ok(report) => Ok(seconds(report.ttl)),
             // A client then gives the lease up.
             Err(StoreError::NoSuchLease(_)) => Ok(0),
@@ -97,7 +95,7 @@ pub(super) async fn keep_alive(
         }
     };
     let ttl = match call.read_on_leader(keep_alive).await? {
-        Served::Forwarded(response) => return Ok(Reply::Forwarded(response)),
+        Served::Forwarded(response) => return Ok(Reply::Encoded(response)),
         Served::Local(ttl) => ttl,
     };
     let (header, id) = (Some(call.header()), request.id);
@@ -106,12 +104,11 @@ pub(super) async fn keep_alive(
 
 /// Over gRPC, a client keeps all its leases alive in one stream.
 pub(super) fn keep_alive_stream(app: App, request: Request) -> Result<Response, Status> {
-    let what = "too many clients keep leases alive";
-    let permit = app.limits.keep_alive_streams.clone().try_acquire_owned();
-    let permit = permit.map_err(|_| StoreError::Overloaded { what })?;
     let (head, body) = request.into_parts();
-    let (call, requests) = (Call::new(app, head), MessageStream::new(body));
-    let stream = KeepAliveStream { call, requests, _permit: permit };
+    let call = Call::new(app, head);
+    // A stream holds its memory for long, so it leaves the reserve to unlock and revoke.
+    call.budget.with_class(Class::Regular).admit()?;
+    let stream = KeepAliveStream { requests: MessageStream::new(body, &call.budget)?, call };
     let frames = stream::unfold(Some(stream), async |stream| {
         let mut stream = stream?;
         Some(match stream.next_response().await {
@@ -128,7 +125,6 @@ pub(super) fn keep_alive_stream(app: App, request: Request) -> Result<Response, 
 struct KeepAliveStream {
     call: Call,
     requests: MessageStream,
-    _permit: OwnedSemaphorePermit,
 }
 
 impl KeepAliveStream {
@@ -142,9 +138,16 @@ impl KeepAliveStream {
             () = stop.wait_until_requested() => return Err(STOPPED.into()),
         };
         let Some(frame) = frame else { return Ok(None) };
-        call.invoke_handler(Method::LeaseKeepAlive, keep_alive, Encoding::Grpc.decode(&frame)?)
-            .await
-            .map(Some)
+        let request: LeaseRequest = Encoding::Grpc.decode(&frame)?;
+        let id = request.id;
+        match call.invoke_handler(Method::LeaseKeepAlive, keep_alive, request).await {
+            // Another client may have the id of an expired lease by now. An error would end the
+            // stream, and with it the keep-alives of this client's other leases.
+            Err(status) if status.cause.code() == ErrorCode::NotAllowed => {
+                Ok(Some(LeaseGrantResponse { header: Some(call.header()), id, ttl: 0 }))
+            }
+            response => response.map(Some),
+        }
     }
 }
 
@@ -156,17 +159,16 @@ pub(super) async fn time_to_live(
     call: Call,
     request: LeaseRequest,
 ) -> Result<Reply<LeaseTimeToLiveResponse>, Status> {
-    call.access.check(Permission::ReadAllKeys)?;
     let keys = if request.keys { usize::MAX } else { 0 };
     let find = |app: &App| match to_lease_id(request.id) {
         Some(id) => {
             let found = app.store.leases(Some(id), 1, keys)?.into_iter().next();
-            Ok(found.filter(|found| found.id == id))
+            found.filter(|it| it.id == id).map(|it| call.access.authorize_lease(it)).transpose()
         }
         None => Ok(None),
     };
     let found = match call.read_on_leader(|| find(&call.app)).await? {
-        Served::Forwarded(response) => return Ok(Reply::Forwarded(response)),
+        Served::Forwarded(response) => return Ok(Reply::Encoded(response)),
         Served::Local(found) => found,
     };
     let id = request.id;
@@ -185,9 +187,8 @@ pub(super) async fn time_to_live(
 }
 
 pub(super) async fn list(call: Call, _: Empty) -> Result<Reply<LeaseLeasesResponse>, Status> {
-    call.access.check(Permission::ReadAllKeys)?;
     if let Served::Forwarded(response) = call.read_on_leader(|| Ok(())).await? {
-        return Ok(Reply::Forwarded(response));
+        return Ok(Reply::Encoded(response));
     }
     let find = |store: &Store| {
         let (mut all, mut from) = (Vec::new(), None);
@@ -200,6 +201,6 @@ pub(super) async fn list(call: Call, _: Empty) -> Result<Reply<LeaseLeasesRespon
             }
         }
     };
-    let leases = read::run_blocking(&call.app, call.deadline, find).await??;
+    let leases = read::run_blocking(&call.app, &call.budget, call.deadline, find).await??;
     Ok(Reply::new(LeaseLeasesResponse { header: Some(call.header()), leases }))
 }

@@ -8,7 +8,9 @@
 //! - EK2 A call that fails never releases a lock that an earlier or a later call has acquired.
 
 use std::convert::Infallible;
+use std::pin::pin;
 
+use bitacora_admission::Class;
 use bitacora_tasks::OnError;
 use bitacora_types::{Index, Right};
 use tokio::sync::oneshot;
@@ -62,12 +64,13 @@ pub(super) async fn acquire(mut call: Call, request: CampaignRequest) -> Result<
     }
     // The client may wait for long, and its value may be large.
     call.body = bytes::Bytes::new();
-    let (permit, tasks) = (acquire_waiter_permit(&call.app)?, call.app.tasks.clone());
+    let permit = acquire_waiter_permit(&call.budget, request.name.len() + request.value.len())?;
+    let tasks = call.app.tasks.clone();
     let (sender, result) = oneshot::channel();
     // A separate task continues when the client has disconnected (EK1).
     let waiter = async move {
         let _permit = permit;
-        enqueue_and_wait(&call, request, sender).await;
+        call.budget.schedule(pin!(enqueue_and_wait(&call, request, sender))).await;
         Ok::<(), Infallible>(())
     };
     tasks.spawn("lock-waiter", OnError::Log, waiter.in_current_span());
@@ -132,7 +135,11 @@ async fn wait_until_first(call: &Call, name: &[u8], own_key: &KeyValue) -> Resul
         .map(drop)
         .map_err(|_| STOPPED)?;
     // This node may be behind, and the key may have expired since.
-    let is_first = store.wait_until_first_in_queue(name, index(own_key.create_revision)).await?
+    let is_first = store.wait_until_first_in_queue(name, index(own_key.create_revision)).await?;
+    // Other waiters must not keep the client from taking its turn.
+    let mut call = call.clone();
+    call.budget = call.budget.with_class(Class::Critical);
+    let is_first = is_first
         && call.invoke_handler(Method::Txn, kv::txn, own_key.still_queued_txn()).await?.succeeded;
     if is_first { Ok(()) } else { Err(SESSION_EXPIRED.into()) }
 }
@@ -143,7 +150,7 @@ async fn dequeue(call: &Call, name: &[u8], own_key: &KeyValue) -> Option<()> {
     let timeout = if is_stopping { SHUTDOWN_GRACE } else { call.app.config.limits.request_timeout };
     let deadline = Instant::now() + timeout;
     let txn = |mut call: Call, request| {
-        call.deadline = deadline;
+        (call.deadline, call.budget) = (deadline, call.budget.with_class(Class::Critical));
         kv::txn(call, request)
     };
     // Another call may have the lock with an older key, unless a client is still ahead (EK2).

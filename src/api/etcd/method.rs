@@ -1,5 +1,8 @@
 //! The table of the methods of etcd's API.
 
+use bitacora_admission::Class;
+
+use crate::api::common::auth::access::Permission;
 use crate::api::common::error::ApiError;
 use crate::store::ErrorCode;
 
@@ -29,6 +32,10 @@ pub(super) enum BodyLimit {
 pub(super) struct Spec {
     pub kind: ResultKind,
     pub body: BodyLimit,
+    /// Checked before the request is read.
+    pub permission: Permission,
+    /// Its priority when resources are scarce.
+    pub class: Class,
     /// `package.Service/Method`.
     pub grpc_name: &'static str,
     /// The path for JSON, after `/v3/`.
@@ -36,7 +43,8 @@ pub(super) struct Spec {
 }
 
 macro_rules! methods {
-    ($($name:ident $kind:ident $body:ident $grpc_name:literal $path:literal;)+) => {
+    ($($name:ident $kind:ident $body:ident $permission:ident $class:ident
+        $grpc_name:literal $path:literal;)+) => {
         /// A method of etcd's API. `dispatch` in `mod.rs` calls its handler.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(super) enum Method { $($name,)+ }
@@ -45,42 +53,74 @@ macro_rules! methods {
             pub(super) const ALL: &[Self] = &[$(Self::$name,)+];
 
             pub(super) const fn spec(self) -> Spec {
-                let (kind, body, grpc_name, path) = match self {
-                    $(Self::$name => (ResultKind::$kind, BodyLimit::$body, $grpc_name, $path),)+
-                };
-                Spec { kind, body, grpc_name, path }
+                match self {
+                    $(Self::$name => Spec {
+                        kind: ResultKind::$kind,
+                        body: BodyLimit::$body,
+                        permission: Permission::$permission,
+                        class: Class::$class,
+                        grpc_name: $grpc_name,
+                        path: $path,
+                    },)+
+                }
             }
         }
     };
 }
 
 methods! {
-    Range           Read   Small "etcdserverpb.KV/Range"               "kv/range";
-    Put             Write  Large "etcdserverpb.KV/Put"                 "kv/put";
-    DeleteRange     Write  Small "etcdserverpb.KV/DeleteRange"         "kv/deleterange";
-    Txn             Write  Large "etcdserverpb.KV/Txn"                 "kv/txn";
-    Compact         Write  Small "etcdserverpb.KV/Compact"             "kv/compaction";
-    Watch           Stream Small "etcdserverpb.Watch/Watch"            "watch";
-    LeaseGrant      Write  Small "etcdserverpb.Lease/LeaseGrant"       "lease/grant";
-    LeaseRevoke     Write  Small "etcdserverpb.Lease/LeaseRevoke"      "lease/revoke";
-    LeaseKeepAlive  Stream Small "etcdserverpb.Lease/LeaseKeepAlive"   "lease/keepalive";
-    LeaseTimeToLive Read   Small "etcdserverpb.Lease/LeaseTimeToLive"  "lease/timetolive";
-    LeaseLeases     Read   Small "etcdserverpb.Lease/LeaseLeases"      "lease/leases";
-    MemberList      Read   Small "etcdserverpb.Cluster/MemberList"     "cluster/member/list";
-    Alarm           Read   Small "etcdserverpb.Maintenance/Alarm"      "maintenance/alarm";
-    Status          Read   Small "etcdserverpb.Maintenance/Status"     "maintenance/status";
-    Defragment      Read   Small "etcdserverpb.Maintenance/Defragment" "maintenance/defragment";
-    HashKv          Read   Small "etcdserverpb.Maintenance/HashKV"     "maintenance/hashkv";
-    Hash            Read   Small "etcdserverpb.Maintenance/Hash"       "maintenance/hash";
-    Authenticate    Read   Small "etcdserverpb.Auth/Authenticate"      "auth/authenticate";
-    AuthStatus      Read   Small "etcdserverpb.Auth/AuthStatus"        "auth/status";
-    Lock            Recipe Small "v3lockpb.Lock/Lock"                  "lock/lock";
-    Unlock          Recipe Small "v3lockpb.Lock/Unlock"                "lock/unlock";
-    Campaign        Recipe Large "v3electionpb.Election/Campaign"      "election/campaign";
-    Proclaim        Recipe Large "v3electionpb.Election/Proclaim"      "election/proclaim";
-    Leader          Read   Small "v3electionpb.Election/Leader"        "election/leader";
-    Observe         Recipe Small "v3electionpb.Election/Observe"       "election/observe";
-    Resign          Recipe Small "v3electionpb.Election/Resign"        "election/resign";
+    Range           Read   Small AnyKey        Regular
+        "etcdserverpb.KV/Range" "kv/range";
+    Put             Write  Large WriteAnyKey   Regular
+        "etcdserverpb.KV/Put" "kv/put";
+    DeleteRange     Write  Small WriteAnyKey   Critical
+        "etcdserverpb.KV/DeleteRange" "kv/deleterange";
+    Txn             Write  Large AnyKey        Regular
+        "etcdserverpb.KV/Txn" "kv/txn";
+    Compact         Write  Small WriteAnyKey   Regular
+        "etcdserverpb.KV/Compact" "kv/compaction";
+    Watch           Stream Small AnyKey        LongLived
+        "etcdserverpb.Watch/Watch" "watch";
+    LeaseGrant      Write  Small WriteAnyKey   Regular
+        "etcdserverpb.Lease/LeaseGrant" "lease/grant";
+    LeaseRevoke     Write  Small WriteAnyKey   Critical
+        "etcdserverpb.Lease/LeaseRevoke" "lease/revoke";
+    LeaseKeepAlive  Stream Small WriteAnyKey   Critical
+        "etcdserverpb.Lease/LeaseKeepAlive" "lease/keepalive";
+    LeaseTimeToLive Read   Small AnyKey        Regular
+        "etcdserverpb.Lease/LeaseTimeToLive" "lease/timetolive";
+    LeaseLeases     Read   Small ReadAllKeys   Regular
+        "etcdserverpb.Lease/LeaseLeases" "lease/leases";
+    MemberList      Read   Small Authenticated Critical
+        "etcdserverpb.Cluster/MemberList" "cluster/member/list";
+    Alarm           Read   Small Authenticated Critical
+        "etcdserverpb.Maintenance/Alarm" "maintenance/alarm";
+    Status          Read   Small Authenticated Critical
+        "etcdserverpb.Maintenance/Status" "maintenance/status";
+    Defragment      Read   Small Authenticated Regular
+        "etcdserverpb.Maintenance/Defragment" "maintenance/defragment";
+    HashKv          Read   Small ReadAllKeys   Regular
+        "etcdserverpb.Maintenance/HashKV" "maintenance/hashkv";
+    Hash            Read   Small ReadAllKeys   Regular
+        "etcdserverpb.Maintenance/Hash" "maintenance/hash";
+    Authenticate    Read   Small Public        Critical
+        "etcdserverpb.Auth/Authenticate" "auth/authenticate";
+    AuthStatus      Read   Small Authenticated Regular
+        "etcdserverpb.Auth/AuthStatus" "auth/status";
+    Lock            Recipe Small WriteAnyKey   LongLived
+        "v3lockpb.Lock/Lock" "lock/lock";
+    Unlock          Recipe Small WriteAnyKey   Critical
+        "v3lockpb.Lock/Unlock" "lock/unlock";
+    Campaign        Recipe Large WriteAnyKey   LongLived
+        "v3electionpb.Election/Campaign" "election/campaign";
+    Proclaim        Recipe Large WriteAnyKey   Regular
+        "v3electionpb.Election/Proclaim" "election/proclaim";
+    Leader          Read   Small AnyKey        Regular
+        "v3electionpb.Election/Leader" "election/leader";
+    Observe         Recipe Small AnyKey        LongLived
+        "v3electionpb.Election/Observe" "election/observe";
+    Resign          Recipe Small WriteAnyKey   Critical
+        "v3electionpb.Election/Resign" "election/resign";
 }
 
 /// Words in the names of unsupported methods, and what to use instead.

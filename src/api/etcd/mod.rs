@@ -11,6 +11,7 @@ mod encoding;
 mod errors;
 pub(super) mod grpc;
 mod kv;
+mod large_range;
 mod leases;
 mod locks;
 mod method;
@@ -22,9 +23,10 @@ mod translate;
 mod watch;
 
 use axum::extract::{Request, State};
+use axum::http::Uri;
 use axum::http::uri::PathAndQuery;
 use axum::response::Response;
-use percent_encoding::percent_decode_str;
+use bitacora_admission::Class;
 
 use self::call::Call;
 pub(super) use self::call::PARAMS;
@@ -37,7 +39,10 @@ pub(super) use self::schemas::schemas;
 use self::status::Status;
 pub(super) use self::status::to_etcd_error;
 use super::App;
+use super::common::auth::access::Permission;
+use super::common::error::ApiError;
 use super::common::names::ETCD_PREFIX;
+use super::common::params;
 
 /// Replaces `/v3beta/`, the prefix of older etcd releases, with `/v3/`.
 pub(super) fn rewrite_beta_path(request: &mut Request) {
@@ -47,11 +52,19 @@ pub(super) fn rewrite_beta_path(request: &mut Request) {
     }
 }
 
+/// The permission that the method at this path requires, and its priority.
+pub(super) fn method_rules(uri: &Uri) -> Option<(Permission, Class)> {
+    find_method(uri).ok().map(Method::spec).map(|spec| (spec.permission, spec.class))
+}
+
+fn find_method(uri: &Uri) -> Result<Method, ApiError> {
+    Method::from_path(&params::path_suffix(uri, ETCD_PREFIX))
+}
+
 /// `POST /v3/{call}`.
 pub(super) async fn handle(State(app): State<App>, request: Request) -> Response {
     let encoding = Encoding::from_headers(request.headers());
-    let path = percent_decode_str(request.uri().path()).decode_utf8_lossy();
-    let result = match Method::from_path(path.strip_prefix(ETCD_PREFIX).unwrap_or_default()) {
+    let result = match find_method(request.uri()) {
         Ok(method) => dispatch(app, method, request).await.map_err(|it| it.for_method(method)),
         Err(error) => {
             // With an unread body, HTTP/2 resets the stream, and the client may lose the error.

@@ -3,6 +3,7 @@
 use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::Response;
+use tokio::time::Instant;
 
 use super::budget::ResponseBudget;
 use super::encoding::{Encoding, Message};
@@ -20,8 +21,8 @@ pub(super) enum Reply<T> {
         headers: HeaderMap,
         budget: Option<ResponseBudget>,
     },
-    /// The leader's message or status, in the encoding of the request.
-    Forwarded(Response),
+    /// In the encoding of the request: the leader's message or status, or a large range.
+    Encoded(Response),
 }
 
 impl<T: Message> Reply<T> {
@@ -29,7 +30,7 @@ impl<T: Message> Reply<T> {
         Self::Local { message, headers: HeaderMap::new(), budget: None }
     }
 
-    /// Holds `budget` until the client has read the response.
+    /// Holds `budget` until the response is encoded.
     pub(super) fn with_budget(mut self, budget: ResponseBudget) -> Self {
         if let Self::Local { budget: slot, .. } = &mut self {
             *slot = Some(budget);
@@ -41,11 +42,11 @@ impl<T: Message> Reply<T> {
     pub(super) async fn into_message(self) -> Result<T, Status> {
         match self {
             Self::Local { message, .. } => Ok(message),
-            Self::Forwarded(response) if response.status().is_success() => {
+            Self::Encoded(response) if response.status().is_success() => {
                 let body = axum::body::to_bytes(response.into_body(), usize::MAX).await;
                 Ok(Encoding::Grpc.decode(&body.unwrap_or_default())?)
             }
-            Self::Forwarded(response) => Err(Status::from_trailers(response.headers())),
+            Self::Encoded(response) => Err(Status::from_trailers(response.headers())),
         }
     }
 
@@ -58,7 +59,7 @@ impl<T: Message> Reply<T> {
     ) -> Result<Response, Status> {
         let (message, mut headers, budget) = match self {
             Self::Local { message, headers, budget } => (message, headers, budget),
-            Self::Forwarded(response) => return Ok(response),
+            Self::Encoded(response) => return Ok(response),
         };
         let encode = move || match method.spec().kind {
             ResultKind::Stream => encoding.encode_stream_item(&message),
@@ -66,13 +67,14 @@ impl<T: Message> Reply<T> {
         };
         let body = match budget {
             Some(budget) if budget.estimated_bytes() > INLINE_MAX_BYTES => {
-                let body = app
-                    .tasks
-                    .spawn_blocking("etcd-encode", move || budget.hold_until_sent(encode()));
-                body.await.map_err(|error| StoreError::Internal { reason: error.to_string() })?
+                // Each thread keeps memory of its own. After a write, this must not fail.
+                let deadline = Instant::now() + app.config.limits.request_timeout;
+                let _permit = budget.acquire_scan(deadline).await;
+                // The budget ends with the message. Then the server charges the body.
+                let body = app.tasks.spawn_blocking("etcd-encode", move || (encode(), budget));
+                body.await.map_err(|error| StoreError::Internal { reason: error.to_string() })?.0
             }
-            Some(budget) => budget.hold_until_sent(encode()),
-            None => encode(),
+            _ => encode(),
         };
         headers.insert(CONTENT_TYPE, encoding.content_type());
         let mut response = Response::new(body.into());

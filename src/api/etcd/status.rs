@@ -7,6 +7,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
+use bitacora_admission::Exhausted;
 use bytes::Bytes;
 use http_body::Frame;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
@@ -216,6 +217,12 @@ impl From<ApiError> for Status {
 
 impl From<StoreError> for Status {
     fn from(error: StoreError) -> Self {
+        ApiError::from(error).into()
+    }
+}
+
+impl From<Exhausted> for Status {
+    fn from(error: Exhausted) -> Self {
         ApiError::from(error).into()
     }
 }

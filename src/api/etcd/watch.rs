@@ -12,11 +12,11 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::HeaderValue;
 use axum::response::Response;
+use bitacora_admission::{Budget, Permit};
 use bitacora_state::command::txn::KeyRange;
 use bitacora_types::{Index, KeyEntry};
 use bytes::Bytes;
 use http_body::Frame;
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::call::{Call, header};
 use super::encoding::Encoding;
@@ -36,6 +36,7 @@ use super::status::Status;
 use super::translate::range::{self, to_i64, to_key_value};
 use crate::api::App;
 use crate::api::common::auth::access::{Access, RequestedKeys};
+use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT};
 use crate::store::{ErrorCode, KeyChange, StoreError, UNSORTED_MAX};
@@ -44,8 +45,6 @@ use crate::store::{ErrorCode, KeyChange, StoreError, UNSORTED_MAX};
 const RESPONSE_MAX_BYTES: usize = 8 << 20;
 /// A fragment ends after this many bytes of values.
 const FRAGMENT_BYTES: usize = 2 << 20;
-/// Maximum watches of a stream. Each change is compared with each of them.
-const WATCHES_MAX: usize = 4_000;
 /// Memory of a watch, besides the bounds of its range.
 const WATCH_BYTES: usize = 512;
 /// The id in responses that are about no single watch.
@@ -54,11 +53,12 @@ const NO_WATCH: i64 = -1;
 pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status> {
     let encoding = Encoding::from_headers(request.headers());
     let needs_leader = request.headers().get("hasleader").is_some_and(|value| value == "true");
-    let permit = feed::acquire_permit(&app)?;
+    let budget = request_budget(request.extensions());
     let (mut watches, first) = if grpc::is_stream(&request) {
         let (head, body) = request.into_parts();
         let access = Access::from_extensions(&app, &head.extensions);
-        (WatchStream::new(app.clone(), access, encoding, Some(MessageStream::new(body))), None)
+        let messages = Some(MessageStream::new(body, &budget)?);
+        (WatchStream::new(app.clone(), (access, budget.clone()), encoding, messages), None)
     } else {
         let (call, WatchRequest { request }) =
             Call::read_request(app.clone(), Method::Watch.spec().body, request).await?;
@@ -66,7 +66,7 @@ pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status
             let detail = "a watch begins with create_request; to end it, close the connection";
             return Err(ApiError::new(ErrorCode::BadRequest, detail).into());
         };
-        let mut watches = WatchStream::new(app.clone(), call.access, encoding, None);
+        let mut watches = WatchStream::new(app.clone(), (call.access, call.budget), encoding, None);
         let created = watches.create(request)?;
         (watches, Some(encoding.encode_stream_item(&created)))
     };
@@ -74,7 +74,7 @@ pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status
     let initial: Chunks = Box::new(first.into_iter());
     let initial = (initial, watches.next());
     let limits = (MAX_STALENESS_DEFAULT, watches.access.clone());
-    Ok(feed::stream_response(&app, permit, watches, initial, limits))
+    Ok(feed::stream_response(&app, budget, watches, initial, limits))
 }
 
 /// The watches of a stream.
@@ -82,6 +82,7 @@ pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status
 struct WatchStream {
     app: App,
     access: Access,
+    budget: Budget,
     encoding: Encoding,
     /// What the client sends; `None` after its last message.
     messages: Option<MessageStream>,
@@ -117,14 +118,20 @@ struct WatchSpec {
     request: WatchCreateRequest,
     has_puts: bool,
     has_deletes: bool,
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
 }
 
 impl WatchStream {
-    fn new(app: App, access: Access, encoding: Encoding, messages: Option<MessageStream>) -> Self {
+    fn new(
+        app: App,
+        (access, budget): (Access, Budget),
+        encoding: Encoding,
+        messages: Option<MessageStream>,
+    ) -> Self {
         Self {
             app,
             access,
+            budget,
             encoding,
             messages,
             asked: None,
@@ -199,21 +206,20 @@ impl WatchStream {
         } else if !is_free(&request.watch_id) {
             return refuse(DUPLICATE_WATCH);
         }
-        // The request and the range each have the bounds.
+        // The request, the range and the name each have the bounds.
         let bounds = keys.start.len() + keys.end.as_ref().map_or(0, Vec::len);
-        let bytes = u32::try_from(WATCH_BYTES + 2 * bounds).unwrap_or(u32::MAX);
-        let permit = self.app.limits.watch_bytes.clone().try_acquire_many_owned(bytes);
-        let Some(permit) = permit.ok().filter(|_| self.watches.len() < WATCHES_MAX) else {
+        let Ok(permit) = self.budget.acquire(WATCH_BYTES + 3 * bounds) else {
             return refuse(TOO_MANY_WATCHES);
         };
         self.next_id = self.next_id.max(request.watch_id.saturating_add(1));
-        self.name =
-            self.watches.is_empty().then(|| format!("etcd {:?} {request:?}", self.encoding));
         let (id, next) =
             (request.watch_id, range::revision_index(request.start_revision).unwrap_or(now));
         let filters = std::mem::take(&mut request.filters);
         let has = |filter: Filter| !filters.contains(&filter.into());
         let (has_puts, has_deletes) = (has(Filter::Noput), has(Filter::Nodelete));
+        // Without the filters, of which a short compressed message can have thousands.
+        let name = || format!("etcd {:?} {request:?} {has_puts} {has_deletes}", self.encoding);
+        self.name = self.watches.is_empty().then(name);
         let spec = Arc::new(WatchSpec { keys, request, has_puts, has_deletes, _permit: permit });
         self.watches.insert(id, Watch { spec, next, is_behind: next < now });
         Ok(WatchResponse { created: true, ..self.response(id, revision) })
@@ -258,12 +264,15 @@ impl WatchStream {
             Err(StoreError::ChangesForgotten { first }) => (Vec::new(), next, Some(first)),
             Err(error) => return Err(error),
         };
-        let is_large =
-            changes.iter().map(KeyChange::value_bytes).sum::<usize>() > RESPONSE_MAX_BYTES;
+        let hold = feed::hold_changes(&self.budget, &changes);
+        let is_large = |revision: &&[KeyChange]| {
+            revision.iter().map(KeyChange::value_bytes).sum::<usize>() > RESPONSE_MAX_BYTES
+        };
+        let large: Vec<_> = changes.chunk_by(is_same_revision).filter(is_large).collect();
         // The node cancels these watches. Then their clients read all keys again.
         let mut canceled = Vec::new();
         specs.retain(|(id, spec)| {
-            let exceeds_response_limit = || is_large && spec.exceeds_response_limit(&changes);
+            let exceeds_response_limit = || large.iter().any(|it| spec.exceeds_response_limit(it));
             let first = forgotten.or_else(|| exceeds_response_limit().then_some(next_index));
             canceled.extend(first.map(|first| (*id, first)));
             first.is_none()
@@ -293,11 +302,11 @@ impl WatchStream {
             let (app, specs, changes) = (app.clone(), specs.clone(), Arc::new(changes));
             let responses = move |position: usize| {
                 let (_, spec) = specs.get(position)?;
-                Some(spec.responses(&app, encoding, revision, &changes))
+                Some(spec.clone().responses((app.clone(), encoding), revision, changes.clone()))
             };
             (0..).map_while(responses).flatten()
         });
-        Ok(Box::new(canceled.into_iter().chain(responses)))
+        Ok(hold(Box::new(canceled.into_iter().chain(responses))))
     }
 
     /// Cancels a watch, because this node has forgotten the changes before `first`. The response
@@ -371,48 +380,41 @@ impl WatchSpec {
     }
 
     /// Whether a revision has more than fits into a response (EW1).
-    fn exceeds_response_limit(&self, changes: &[KeyChange]) -> bool {
-        let bytes = |changes: &[KeyChange]| -> usize {
-            changes
-                .iter()
-                .filter(|change| self.matches(change))
-                .map(|it| self.event_bytes(it))
-                .sum()
-        };
+    fn exceeds_response_limit(&self, revision: &[KeyChange]) -> bool {
+        let matching = self.narrow(revision).iter().filter(|change| self.matches(change));
         !self.request.fragment
-            && bytes(changes) > RESPONSE_MAX_BYTES
-            && changes.chunk_by(is_same_revision).any(|changes| bytes(changes) > RESPONSE_MAX_BYTES)
+            && matching.map(|it| self.event_bytes(it)).sum::<usize>() > RESPONSE_MAX_BYTES
     }
 
     /// The response with changes up to a revision, in fragments if the client accepts them.
     fn responses(
-        &self,
-        app: &App,
-        encoding: Encoding,
+        self: Arc<Self>,
+        (app, encoding): (App, Encoding),
         revision: Index,
-        changes: &[KeyChange],
-    ) -> Vec<Bytes> {
-        let mut responses = Vec::new();
-        let changes = self.narrow(changes).iter();
-        let mut rest = changes.filter(|change| self.matches(change)).peekable();
-        while rest.peek().is_some() {
+        changes: Arc<Vec<KeyChange>>,
+    ) -> impl Iterator<Item = Bytes> {
+        let mut sent = 0;
+        std::iter::from_fn(move || {
+            let rest = self.narrow(&changes).iter().enumerate().skip(sent);
+            let mut rest = rest.filter(|(_, change)| self.matches(change)).peekable();
+            rest.peek()?;
             let (mut events, mut bytes) = (Vec::new(), 0_usize);
             let has_capacity = |bytes| !self.request.fragment || bytes < FRAGMENT_BYTES;
             while has_capacity(bytes)
-                && let Some(change) = rest.next()
+                && let Some((_, change)) = rest.next()
             {
                 bytes = bytes.saturating_add(self.event_bytes(change));
                 events.push(self.event(change));
             }
-            responses.push(encoding.encode_stream_item(&WatchResponse {
-                header: Some(header(app, revision)),
+            sent = rest.peek().map_or(usize::MAX, |(position, _)| *position);
+            Some(encoding.encode_stream_item(&WatchResponse {
+                header: Some(header(&app, revision)),
                 watch_id: self.request.watch_id,
                 fragment: rest.peek().is_some(),
                 events,
                 ..WatchResponse::default()
-            }));
-        }
-        responses
+            }))
+        })
     }
 
     fn event(&self, change: &KeyChange) -> Event {
@@ -475,13 +477,22 @@ impl Feed for WatchStream {
     /// Each response in a chunk of its own: some clients parse chunks.
     async fn read(&mut self, next: Index) -> Result<(Chunks, Index), StoreError> {
         // The only watch may have sent the cached chunk of another stream.
-        self.watches.values_mut().for_each(|watch| watch.next = watch.next.max(next));
-        let is_behind = self.watches.values().any(|watch| watch.is_behind);
-        self.is_uncacheable = self.asked.is_some() || self.wants_progress || is_behind;
+        if self.watches.len() == 1 {
+            self.watches.values_mut().for_each(|watch| watch.next = watch.next.max(next));
+        }
+        self.is_uncacheable = self.asked.is_some()
+            || self.wants_progress
+            || self.watches.values().any(|watch| watch.is_behind);
         let responses: Chunks = match self.asked.take() {
             Some(request) => {
-                let response =
-                    self.serve(request).map(|response| self.encoding.encode_stream_item(&response));
+                let response = self.serve(request);
+                let created = response.as_ref().and_then(|it| self.watches.get(&it.watch_id));
+                // A lower bound, so that a request takes no time for each other watch.
+                let next = created.map_or(next, |watch| watch.next.min(next));
+                let response = response.map(|response| self.encoding.encode_stream_item(&response));
+                if self.watches.len() > 1 && !self.wants_progress {
+                    return Ok((Box::new(response.into_iter()), next));
+                }
                 if self.next() < self.app.store.next_index() {
                     // Progress comes after the changes that are already there.
                     return Ok((Box::new(response.into_iter()), self.next()));

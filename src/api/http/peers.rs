@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use axum::extract::Request;
+use bitacora_admission::{Admission, Class};
 use bitacora_peer::inbox::Inbox;
 use bitacora_peer::{MESSAGE_MAX_BYTES, Message, Refusal, RefusalReason, Rpc};
 use bitacora_telemetry::Metrics;
 use bitacora_telemetry::metrics::RefusedReason;
 use bytes::Bytes;
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::api::App;
@@ -32,15 +32,15 @@ pub(crate) struct PeerContext<'a> {
     pub(crate) metrics: &'a Metrics,
     /// Knows the nodes that may send messages.
     pub(crate) auth: &'a AuthPolicy,
-    /// Lets one large message in at a time; without it, large messages are refused.
-    pub(crate) large_permits: Option<&'a Semaphore>,
+    /// Limits the large messages that are read at a time; without it, they are refused.
+    pub(crate) admission: Option<&'a Admission>,
 }
 
 impl App {
     /// What a member of a cluster needs to receive messages.
     pub(crate) fn peer_context(&self) -> PeerContext<'_> {
-        let large_permits = Some(&self.limits.large_bodies);
-        PeerContext { inbox: &self.inbox, metrics: &self.metrics, auth: &self.auth, large_permits }
+        let admission = Some(&self.admission);
+        PeerContext { inbox: &self.inbox, metrics: &self.metrics, auth: &self.auth, admission }
     }
 }
 
@@ -59,14 +59,14 @@ pub(crate) async fn handle_message(
     let deadline = Instant::now()
         + MESSAGE_TIMEOUT
         + bitacora_peer::extra_timeout_for_size(body::content_length(headers));
-    let permit = match peer_context.large_permits {
-        None => None,
-        Some(permits) => {
-            body::acquire_large_body_permit(headers, LARGE_MESSAGE_BYTES, permits, deadline).await?
+    let permit = match peer_context.admission {
+        Some(admission) if body::content_length(headers) > LARGE_MESSAGE_BYTES => {
+            Some(admission.acquire_bulk_transfer(Class::Critical, deadline).await?)
         }
+        _ => None,
     };
     let max_bytes = if permit.is_some() { MESSAGE_MAX_BYTES } else { LARGE_MESSAGE_BYTES };
-    let envelope = body::read_up_to(incoming, headers, max_bytes, deadline).await?;
+    let envelope = body::read_up_to(incoming, &parts, max_bytes, deadline).await?;
     drop(permit);
     let body = peer_context
         .inbox
@@ -118,7 +118,9 @@ mod tests {
         const PARTS: usize = 40;
         let inbox = Inbox::new(None, Arc::new(LengthHandler));
         let metrics = Metrics::new();
-        let (inbox, metrics, permit) = (&inbox, &metrics, Semaphore::new(1));
+        let capacity = bitacora_admission::Capacity { memory_bytes: 0, sockets: 0 };
+        let admission = Admission::new(capacity, Arc::default(), bitacora_tasks::Tasks::new());
+        let (inbox, metrics) = (&inbox, &metrics);
         let part = |at| async move {
             tokio::time::sleep(Duration::from_secs(1)).await;
             (at < PARTS).then(|| (Ok::<_, std::io::Error>(Bytes::from(vec![0; 1 << 20])), at + 1))
@@ -128,9 +130,9 @@ mod tests {
             request.body(Body::from_stream(stream::unfold(0, part))).unwrap()
         };
         let auth = AuthPolicy::disabled();
-        let peer_context =
-            |large_permits| PeerContext { inbox, metrics, auth: &auth, large_permits };
-        let response = handle_message(peer_context(Some(&permit)), Rpc::Control, request()).await;
+        let peer_context = |admission| PeerContext { inbox, metrics, auth: &auth, admission };
+        let response =
+            handle_message(peer_context(Some(&admission)), Rpc::Control, request()).await;
         assert_eq!(response.unwrap(), (PARTS << 20).to_string());
         assert!(handle_message(peer_context(None), Rpc::Control, request()).await.is_err());
     }

@@ -49,7 +49,7 @@ pub(super) async fn authenticate(
     };
     let access = access.and_then(|access| access.check(permission).map(|()| access));
     if let Err(refused) = &access {
-        app.limits.audit.log_refusal(request.method(), route, refused.detail());
+        app.caches.audit.log_refusal(request.method(), route, refused.detail());
     }
     let access = access.map_err(|error| error.with_outcome(WriteOutcome::NotApplied))?;
     // The forwarding node has already logged this.

@@ -47,7 +47,7 @@ pub struct BootstrapState {
 pub fn router(state: BootstrapState) -> Router {
     let bootstrap = |State(state): State<BootstrapState>, request: Request| async move {
         let (inbox, metrics, auth) = (&state.inbox, &*state.metrics, &state.auth);
-        let context = PeerContext { inbox, metrics, auth, large_permits: None };
+        let context = PeerContext { inbox, metrics, auth, admission: None };
         peers::handle_message(context, Rpc::Control, request).await
     };
     Router::new()

@@ -3,6 +3,7 @@
 use axum::extract::Request;
 use axum::response::Response;
 use axum::routing::MethodFilter;
+use bitacora_admission::Class;
 use bitacora_telemetry::endpoints::EndpointInfo;
 use futures_util::future::BoxFuture;
 
@@ -23,6 +24,8 @@ pub(super) struct Endpoint {
     pub path: Str,
     /// The permission that the client needs.
     pub permission: Permission,
+    /// Its priority when resources are scarce.
+    pub class: Class,
     pub handler: Handler,
     pub summary: Str,
     pub query: &'static [Param],
@@ -89,6 +92,7 @@ pub(super) const fn delete(
     summary: Str,
 ) -> Endpoint {
     Endpoint::new(("DELETE", MethodFilter::DELETE), (path, permission), handler, summary)
+        .class(Class::Critical)
 }
 
 /// The columns of the table.
@@ -104,6 +108,11 @@ impl Endpoint {
             method,
             path,
             permission,
+            // Monitoring must reach a busy node too, or it reports the node as dead.
+            class: match permission {
+                Permission::Public | Permission::Metrics => Class::Critical,
+                _ => Class::Regular,
+            },
             handler,
             summary,
             query: &[],
@@ -124,6 +133,10 @@ impl Endpoint {
             .responses(&[(200, JSON, "Receipt"), (204, "", "")])
             .response_headers(&["Bitacora-Index", "ETag", "Preference-Applied"])
             .traced()
+    }
+
+    pub(super) const fn class(self, class: Class) -> Self {
+        Self { class, ..self }
     }
 
     pub(super) const fn query(self, query: &'static [Param]) -> Self {

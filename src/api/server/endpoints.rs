@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::http::header;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
+use bitacora_admission::Class::{Critical, LongLived};
 use bitacora_peer::Rpc;
 use bitacora_telemetry::endpoints::EndpointInfo;
 use serde_json::Value as Json;
@@ -17,7 +18,7 @@ use super::endpoint::{
 use super::openapi;
 use crate::api::common::auth::access::Access;
 use crate::api::common::auth::access::Permission::{
-    Admin, Authenticated, Metrics, Public, ReadAllKeys,
+    Admin, AnyKey, Authenticated, Metrics, Public, ReadAllKeys, WriteAnyKey,
 };
 use crate::api::common::feed;
 use crate::api::common::names::LEGACY_REPLICATE_PATH;
@@ -106,26 +107,26 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     get("/openapi.json", Public, handler!(serve_openapi), "This document")
         .responses(&[(200, JSON, "Document")]),
     // Keys.
-    get("/v1/kv/{key}", Authenticated, handler!(get::get), "The value of a key")
+    get("/v1/kv/{key}", AnyKey, handler!(get::get), "The value of a key")
         .query(get::GET_PARAMS)
         .headers(get::CONDITIONAL_HEADERS)
         .responses(&[(200, ANY, "Bytes"), (304, "", "")])
         .response_headers(READ_HEADERS)
         .errors(&[LEADER_ERRORS, KEY_ERRORS, &[ChangesForgotten, KeyNotFound]])
         .traced(),
-    put("/v1/kv/{key}", Authenticated, handler!(put::put), "Sets a key")
+    put("/v1/kv/{key}", WriteAnyKey, handler!(put::put), "Sets a key")
         .with_write_defaults()
         .query(params::PUT)
         .headers(KEY_WRITE_HEADERS)
         .optional_body(&[(BYTES, "Bytes")])
         .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, TXN_ERRORS, &[PreconditionFailed]]),
-    delete("/v1/kv/{key}", Authenticated, handler!(put::delete), "Deletes a key, if it exists")
+    delete("/v1/kv/{key}", WriteAnyKey, handler!(put::delete), "Deletes a key, if it exists")
         .with_write_defaults()
         .headers(KEY_WRITE_HEADERS)
         .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, &[PreconditionFailed]]),
     post(
         "/v1/kv/{key}",
-        Authenticated,
+        WriteAnyKey,
         handler!(txn::increment),
         "Increments a number: adds the body, or 1",
     )
@@ -133,7 +134,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .query(txn::ADD_PARAMS)
     .optional_body(&[(TEXT, "Number")])
     .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, &[TxnFailed]]),
-    get("/v1/kv", Authenticated, handler!(get::list), "Lists keys in order")
+    get("/v1/kv", AnyKey, handler!(get::list), "Lists keys in order")
         .query(get::LIST_PARAMS)
         .headers(get::CONDITIONAL_HEADERS)
         .responses(&[(200, JSON, "Page"), (200, NDJSON, "Item"), (304, "", "")])
@@ -147,7 +148,8 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         ])
         .errors(&[LEADER_ERRORS, KEY_ERRORS, &[ChangesForgotten]])
         .traced(),
-    get("/v1/watch", Authenticated, handler!(watch::watch), "The changes of keys, as they happen")
+    get("/v1/watch", AnyKey, handler!(watch::watch), "The changes of keys, as they happen")
+        .class(LongLived)
         .query(watch::WATCH_PARAMS)
         .headers(feed::RESUME_HEADERS)
         .responses(&[(200, NDJSON, "Changes"), (200, EVENT_STREAM, "Changes")])
@@ -155,7 +157,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .errors(&[KEY_ERRORS, &[BadParameter, ChangesForgotten, NotReady, ShuttingDown, Internal]]),
     get(
         "/v1/history/{key}",
-        Authenticated,
+        AnyKey,
         handler!(history::history),
         "The changes of a key, the newest first",
     )
@@ -163,34 +165,30 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .responses(&[(200, JSON, "History")])
     .errors(&[LEADER_ERRORS, KEY_ERRORS])
     .traced(),
-    get(
-        "/v1/writes/{id}",
-        Authenticated,
-        handler!(write_status::get_status),
-        "The outcome of a write",
-    )
-    .query(write_status::STATUS_PARAMS)
-    .responses(&[(200, JSON, "WriteStatus")])
-    .errors(&[LEADER_ERRORS, &[WriteNotFound]]),
+    get("/v1/writes/{id}", AnyKey, handler!(write_status::get_status), "The outcome of a write")
+        .query(write_status::STATUS_PARAMS)
+        .responses(&[(200, JSON, "WriteStatus")])
+        .errors(&[LEADER_ERRORS, &[WriteNotFound]]),
     post(
         "/v1/writes/{id}/cancel",
-        Authenticated,
+        WriteAnyKey,
         handler!(write_status::cancel),
         "Cancels a write, if not yet applied",
     )
+    .class(Critical)
     .query(WRITE)
     .responses(&[(200, JSON, "WriteStatus")])
     .errors(&[LEADER_ERRORS, WRITE_ERRORS]),
     post(
         "/write",
-        Authenticated,
+        WriteAnyKey,
         handler!(put::put_json_fields),
         "Sets each field of an object as a key, all or none",
     )
     .with_write_defaults()
     .required_body(&[(JSON, "Pairs")])
     .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, JSON_ERRORS, &[ValueTooLarge]]),
-    post("/v1/batch", Authenticated, handler!(batch::batch), "Sets and deletes keys, all or none")
+    post("/v1/batch", WriteAnyKey, handler!(batch::batch), "Sets and deletes keys, all or none")
         .with_write_defaults()
         .required_body(&[(JSON, "Batch"), (NDJSON, "Operation")])
         .errors(&[
@@ -199,27 +197,24 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
             KEY_ERRORS,
             &[BadJson, PreconditionFailed, ValueTooLarge],
         ]),
-    post(
-        "/v1/txn",
-        Authenticated,
-        handler!(txn::txn),
-        "Checks conditions, and runs `then` or `else`",
-    )
-    .with_write_defaults()
-    .required_body(&[(JSON, "Txn")])
-    .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, TXN_ERRORS, &[BadJson]]),
+    post("/v1/txn", AnyKey, handler!(txn::txn), "Checks conditions, and runs `then` or `else`")
+        .with_write_defaults()
+        .required_body(&[(JSON, "Txn")])
+        .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, TXN_ERRORS, &[BadJson]]),
     post(
         "/v1/stream",
-        Authenticated,
+        WriteAnyKey,
         handler!(write_stream::stream),
         "Applies and acknowledges each line separately",
     )
+    .class(LongLived)
     .query(write_stream::STREAM_PARAMS)
     .optional_body(&[(NDJSON, "Operation")])
     .responses(&[(200, NDJSON, "StreamLine")])
     .errors(&[&[BadRequest, BadParameter, NotLeader, NoLeader, NoQuorum, NotReady]])
     .traced(),
     get("/v1/log", ReadAllKeys, handler!(log::log), "The entries of the log in order")
+        .class(LongLived)
         .query(log::LOG_PARAMS)
         .headers(feed::RESUME_HEADERS)
         .responses(&[(200, NDJSON, "LogLine"), (200, EVENT_STREAM, "LogLine")])
@@ -232,6 +227,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .errors(&[&[BadParameter, LogTrimmed, NotReady, ShuttingDown, Internal]])
         .traced(),
     get("/v1/backup", Admin, handler!(backup::backup), "The state of this node, as a file")
+        .class(LongLived)
         .query(backup::BACKUP_PARAMS)
         .responses(&[(200, BYTES, "Bytes")])
         .response_headers(&[
@@ -242,7 +238,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         ])
         .errors(&[&[BadParameter, NoLeader, NoQuorum, NotReady, ShuttingDown, Timeout, Internal]]),
     // Leases.
-    post("/v1/leases", Authenticated, handler!(leases::grant), "Grants a lease")
+    post("/v1/leases", WriteAnyKey, handler!(leases::grant), "Grants a lease")
         .with_write_defaults()
         .headers(&[IDEMPOTENCY_KEY])
         .required_body(&[(JSON, "NewLease")])
@@ -257,13 +253,13 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .query(leases::LIST_PARAMS)
     .responses(&[(200, JSON, "Leases")])
     .errors(&[LEADER_ERRORS]),
-    get("/v1/leases/{lease}", ReadAllKeys, handler!(leases::get), "A lease with its keys")
+    get("/v1/leases/{lease}", AnyKey, handler!(leases::get), "A lease with its keys")
         .query(leases::LEADER_READ_PARAMS)
         .responses(&[(200, JSON, "Lease")])
         .errors(&[LEADER_ERRORS, &[LeaseNotFound]]),
     delete(
         "/v1/leases/{lease}",
-        Authenticated,
+        WriteAnyKey,
         handler!(leases::revoke),
         "Revokes a lease and removes its keys",
     )
@@ -273,19 +269,21 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .errors(&[LEADER_ERRORS, WRITE_ERRORS, &[LeaseNotFound]]),
     post(
         "/v1/leases/{lease}/keepalive",
-        Authenticated,
+        WriteAnyKey,
         handler!(leases::keep_alive),
         "Keeps a lease alive",
     )
+    .class(Critical)
     .query(leases::LEADER_READ_PARAMS)
     .responses(&[(200, JSON, "Lease")])
     .errors(&[LEADER_ERRORS, &[LeaseNotFound]]),
     post(
         "/v1/locks/{key}",
-        Authenticated,
+        WriteAnyKey,
         handler!(locks::acquire),
         "Waits for a lock and acquires it",
     )
+    .class(LongLived)
     .query(locks::ACQUIRE_PARAMS)
     .optional_body(&[(BYTES, "Bytes")])
     .responses(&[(200, JSON, "LockClient")])
@@ -298,7 +296,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .traced(),
     get(
         "/v1/locks/{key}",
-        Authenticated,
+        AnyKey,
         handler!(locks::get_queue),
         "The clients that hold a lock or wait for it",
     )
@@ -452,7 +450,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     // `POST /write` for legacy clients.
     post(
         "/escribir",
-        Authenticated,
+        WriteAnyKey,
         handler!(legacy::write),
         "`POST /write` with the legacy API's responses",
     )

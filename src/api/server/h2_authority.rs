@@ -15,11 +15,14 @@
 use std::io;
 use std::ops::Range;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use axum::http::uri::Authority;
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
+
+use super::unread_input::UnreadInput;
 
 /// The text with which a client begins its connection.
 const PREFACE_BYTES: usize = 24;
@@ -27,8 +30,13 @@ const FRAME_HEADER_BYTES: usize = 9;
 /// h2 refuses a longer frame.
 const FRAME_MAX_BYTES: usize = 16 << 10;
 const READ_MIN_BYTES: usize = 8 << 10;
-/// How many frames a connection reads in one turn of its task. The last read may add more.
+/// How many frames a connection reads in one turn of its task.
 const FRAMES_PER_POLL: usize = 1000;
+/// The head of a request counts as this many frames, because it starts a task.
+const FRAMES_PER_REQUEST: usize = 40;
+/// Where the type of a frame is, and the type of a frame with a part of a body.
+const KIND_OFFSET: usize = 3;
+const DATA: u8 = 0;
 /// The type of the frame that begins a request, and two of its flags.
 const HEADERS: u8 = 1;
 const PADDED: u8 = 0x08;
@@ -62,16 +70,33 @@ pub(super) struct AuthorityRewriter {
     checked: usize,
     /// Frames that were read in this turn.
     frames: usize,
+    input: Arc<UnreadInput>,
 }
 
 impl AuthorityRewriter {
-    pub(crate) fn new() -> Self {
-        Self { bytes: BytesMut::new(), checked: PREFACE_BYTES, frames: 0 }
+    pub(super) fn new(input: Arc<UnreadInput>) -> Self {
+        Self { bytes: BytesMut::new(), checked: PREFACE_BYTES, frames: 0, input }
     }
 
     /// The task of the connection runs again, after other tasks (AU3).
     pub(super) const fn reset_frame_budget(&mut self) {
         self.frames = 0;
+    }
+
+    /// Checks the frames that have arrived, up to the budget of this turn. False if there is none.
+    fn check_frames(&mut self) -> bool {
+        let before = self.checked;
+        while self.frames < FRAMES_PER_POLL
+            && let Some(length) = self.bytes.get_mut(self.checked..).and_then(rewrite_frame)
+        {
+            let kind = self.bytes.get(self.checked.saturating_add(KIND_OFFSET)).copied();
+            if kind == Some(DATA) {
+                self.input.receive(length.saturating_sub(FRAME_HEADER_BYTES));
+            }
+            self.checked = self.checked.saturating_add(length);
+            self.frames += if kind == Some(HEADERS) { FRAMES_PER_REQUEST } else { 1 };
+        }
+        self.checked > before
     }
 
     /// Reads from the socket, and puts checked bytes into `buffer`.
@@ -86,13 +111,12 @@ impl AuthorityRewriter {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
+            if self.check_frames() {
+                continue;
+            }
             self.bytes.reserve(READ_MIN_BYTES);
             if ready!(pin!(socket.read_buf(&mut self.bytes)).poll(cx))? == 0 {
                 return Poll::Ready(Ok(()));
-            }
-            while let Some(length) = self.bytes.get_mut(self.checked..).and_then(rewrite_frame) {
-                self.checked = self.checked.saturating_add(length);
-                self.frames = self.frames.saturating_add(1);
             }
         }
         let length = self.checked.min(self.bytes.len()).min(buffer.remaining());
@@ -249,6 +273,7 @@ impl HpackReader<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::task::Waker;
 
     use super::*;
@@ -311,7 +336,7 @@ mod tests {
     fn many_short_frames_are_read_in_several_turns_au3() {
         let short = frame(0, 0, &[b"x"]);
         let sent = [vec![1; PREFACE_BYTES], short.repeat(20 * FRAMES_PER_POLL)].concat();
-        let (mut rewriter, mut rest) = (AuthorityRewriter::new(), sent.as_slice());
+        let (mut rewriter, mut rest) = (AuthorityRewriter::new(Arc::default()), sent.as_slice());
         let (mut cx, mut space) = (Context::from_waker(Waker::noop()), vec![0; sent.len()]);
         let mut buffer = ReadBuf::new(&mut space);
         while buffer.remaining() > 0 {
@@ -337,7 +362,7 @@ mod tests {
             (1..=sent.len()).flat_map(|arrive| [1, 7, 99].map(|it| (arrive, it)))
         {
             let (mut rewriter, mut read, mut space) =
-                (AuthorityRewriter::new(), Vec::new(), vec![0; capacity]);
+                (AuthorityRewriter::new(Arc::default()), Vec::new(), vec![0; capacity]);
             for mut chunk in sent.chunks(arrive) {
                 loop {
                     let mut buffer = ReadBuf::new(&mut space);

@@ -13,8 +13,9 @@ use axum::body::{Body, HttpBody};
 use axum::http::{HeaderValue, Request, Response, header};
 use bitacora_tasks::{OnError, Tasks, Worker};
 use bytes::Bytes;
-use futures_util::future::{FutureExt, poll_immediate};
+use futures_util::future::{TryFutureExt, poll_immediate};
 use http_body::{Frame, SizeHint};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::rt::Executor;
 use hyper::server::conn::http2;
@@ -23,8 +24,9 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::time::{sleep, timeout};
 
 use super::listener::{Connection, HEAD_MAX_BYTES, LINGER, Server};
-use super::routes::{Routes, overloaded_response};
+use super::routes::Routes;
 use super::timeouts::{CHECKS_PER_TIMEOUT, Socket, WRITE_TIMEOUT};
+use super::unread_input::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, UnreadInput};
 use super::write_coalescing::CoalescingWriter;
 use crate::api::etcd::grpc;
 
@@ -32,14 +34,9 @@ use crate::api::etcd::grpc;
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// A response is sent in chunks of this size. The connection keeps a chunk that it cannot send yet.
 const CHUNK_BYTES: usize = 64 << 10;
-/// One connection may use one quarter of the request permits.
-const CONNECTION_SHARE_DIVISOR: u64 = 4;
-/// How much of a request a client may send before the node has read it.
-const STREAM_WINDOW_BYTES: u32 = 64 << 10;
-/// How much a client may send on all streams together. h2 counts each unread short message as 256
-/// bytes, and closes the connection when the sum reaches 4 MiB: half of this window. The
-/// keep-alives in one full stream count as about 2.3 MiB.
-const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+/// How many requests may be canceled before the connection has accepted them. After a short pause
+/// of the node, many waiting calls may be canceled already.
+const PENDING_RESETS_MAX: usize = 2048;
 
 thread_local! {
     /// What the client has read of the response that [`send_with_timeout`] is polling. hyper is
@@ -63,30 +60,47 @@ impl Server {
             _ = routes.wait_for(Routes::is_member) => {}
             () = state.close.notified() => return Ok(()),
         }
-        let socket = CoalescingWriter::new(socket);
-        socket
-            .drive(async {
-                self.serve_streams(socket.clone(), state).await.map_err(io::Error::other)
-            })
-            .await
+        let account = &state.client.account;
+        let input = Arc::new(UnreadInput::default());
+        let socket = CoalescingWriter::new(socket, input.clone());
+        let streams = self.serve_streams(socket.clone(), state, &input);
+        let mut serve = pin!(socket.drive(streams.map_err(io::Error::other)));
+        let (mut scheduled, mut buffers) = (None, account.empty_permit());
+        std::future::poll_fn(|cx| {
+            // The tenant of the connection may change with each request.
+            let turn = scheduled.get_or_insert_with(|| account.scheduled());
+            let served = ready!(turn.poll(cx, |cx| Poll::Ready(serve.as_mut().poll(cx))));
+            scheduled = None;
+            // h2 keeps the memory of its queues.
+            let peak = input.buffered_bytes(state.in_flight.load(Ordering::Relaxed));
+            buffers.resize(peak.max(buffers.bytes())).map_err(io::Error::other)?;
+            served
+        })
+        .await
     }
 
     async fn serve_streams(
         &self,
         socket: CoalescingWriter,
         state: &Arc<Connection>,
+        input: &Arc<UnreadInput>,
     ) -> hyper::Result<()> {
         let service = service_fn(|request: Request<Incoming>| {
-            self.serve_http2_request(state, request.map(Body::new)).never_error()
+            let input = input.clone();
+            let count = move |frame: Frame<Bytes>| {
+                input.consume(frame.data_ref().map_or(0, Bytes::len));
+                frame
+            };
+            self.serve_http2_request(state, request.map(|body| Body::new(body.map_frame(count))))
         });
-        let streams_max = (self.limits.connections_max / CONNECTION_SHARE_DIVISOR).max(1);
         let connection = http2::Builder::new(LocalExecutor(self.tasks.clone()))
             .timer(TokioTimer::new())
             .auto_date_header(false)
             .keep_alive_interval(PING_INTERVAL)
-            .max_concurrent_streams(u32::try_from(streams_max).ok())
-            // After a short pause of the node, many waiting calls may be canceled already.
-            .max_pending_accept_reset_streams(usize::try_from(streams_max).ok())
+            // Memory limits them. A call that waited for a stream could be the unlock that all
+            // others wait for.
+            .max_concurrent_streams(None)
+            .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_header_list_size(u32::try_from(HEAD_MAX_BYTES).unwrap_or(u32::MAX))
@@ -100,8 +114,7 @@ impl Server {
         }
         // The client sends its next requests over another connection.
         connection.as_mut().graceful_shutdown();
-        if state.evicted.load(Ordering::Relaxed) && state.is_idle() {
-            // Another connection has its slot (SV1).
+        if state.is_overdue.load(Ordering::Relaxed) && state.is_idle() {
             return poll_immediate(connection).await.unwrap_or(Ok(()));
         }
         loop {
@@ -116,36 +129,26 @@ impl Server {
         }
     }
 
-    /// Serves a request. All connections together have as many requests at a time as there may be
-    /// connections.
+    /// Serves a request, or refuses its stream. A refusal holds no response, and a client may
+    /// repeat any request after it (RFC 9113, section 8.7).
     fn serve_http2_request(
         &self,
         state: &Arc<Connection>,
         mut request: Request<Body>,
-    ) -> impl Future<Output = Response<ChunkedBody>> + use<> {
+    ) -> impl Future<Output = Result<Response<ChunkedBody>, h2::Error>> + use<> {
         // Only the first request must come in time (SV2).
         state.progress.set_multiplexed();
         let host = request.uri().authority().map(|host| HeaderValue::from_str(host.as_str()));
         if let Some(Ok(host)) = host {
             request.headers_mut().entry(header::HOST).or_insert(host);
         }
-        if state.is_peers_only {
-            // This connection is only for other nodes, so the client gets an error. The node may
-            // accept the client's next connection.
-            state.close.notify_one();
-        }
         let is_grpc = grpc::rewrite_request(&mut request);
-        let pending = match self.streams.clone().try_acquire_owned() {
-            Ok(permit) => Ok(self.respond(state, request, Some(permit))),
-            Err(_) => Err(Box::new(overloaded_response(&request))),
-        };
+        let permit = self.charge_request(state, &request);
+        let pending = permit.map(|permit| self.respond(state, request, Ok(permit)));
         async move {
-            let response = match pending {
-                Ok(pending) => pending.await.map(Body::new),
-                Err(refusal) => *refusal,
-            };
+            let response = pending.map_err(|_| h2::Reason::REFUSED_STREAM)?.await.map(Body::new);
             let response = if is_grpc { grpc::finish_response(response) } else { response };
-            response.map(ChunkedBody::new)
+            Ok(response.map(ChunkedBody::new))
         }
     }
 }

@@ -1,17 +1,18 @@
 //! The accept loop: accepts connections, limits them, and drains them when the node stops.
 //!
-//! `axum::serve` has neither a timeout for request heads nor a limit on connections. At the limit,
-//! the connection that has been idle longest is closed, so that idle or slow clients cannot lock
-//! out others. Connections with messages of other nodes are never closed for this. If all
-//! connections are busy, other nodes can still connect, and clients get an error.
+//! `axum::serve` has neither a timeout for request heads nor a limit on connections. Here each
+//! connection has an account with admission control, which evicts it if others need its socket or
+//! its memory more.
 //!
 //! # Invariants
-//! - SV1 At most `connections_max` connections are open, and 64 more of other nodes.
+//! - SV1 Each connection holds a socket permit, and ends at once when it is evicted.
 //! - SV2 The head of a request must arrive within `header_timeout` after its first byte. On a new
 //!   connection the time begins with the connection.
 //! - A drain ends. A busy connection ends after its response or at the deadline, an idle one
 //!   after a short time, so that a request that is already on its way is still served.
 //! - SV4 A connection ends if its client reads nothing of a response for 10 s (`timeouts`).
+
+mod accepted;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -26,30 +27,31 @@ use std::time::Duration;
 use axum::Error;
 use axum::body::Body;
 use axum::http::{HeaderValue, Request, Response, header};
+use bitacora_admission::{Admission, Exhausted, Permit, Tenant};
 use bitacora_config::LimitsConfig;
 use bitacora_os::clock::Clock;
 use bitacora_os::lock;
-use bitacora_security::accept;
 use bitacora_security::keyring::Keyring;
-use bitacora_security::secret::KeyId;
 use bitacora_tasks::{OnError, StopToken, Tasks};
-use bitacora_telemetry::{GaugeGuard, Metrics};
+use bitacora_telemetry::Metrics;
 use bitacora_types::whole_ms;
 use bytes::Bytes;
-use futures_util::future::{FutureExt, poll_immediate, ready};
+use futures_util::future::{FutureExt, ready};
 use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
-use tokio::time::{Instant, MissedTickBehavior, timeout};
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::{Instant, MissedTickBehavior};
 
-use super::routes::{Routes, is_peer_message, is_probe, overloaded_response};
-use super::threads::{self, Preface, Threads};
-use super::timeouts::{CHECKS_PER_TIMEOUT, ConnectionProgress, Socket, TimeoutStream};
-use crate::api::common::auth::policy::ConnectionTrust;
+use self::accepted::ConnectionGuard;
+use super::admit::Client;
+use super::routes::{Routes, is_peer_message, overloaded_response};
+use super::threads::Threads;
+use super::timeouts::{CHECKS_PER_TIMEOUT, ConnectionProgress, Socket};
+use crate::api::common::auth::policy::{AuthPolicy, ConnectionTrust};
 use crate::api::common::names::FORWARDED_BY;
 use crate::api::common::on_drop::OnDrop;
 
@@ -57,9 +59,12 @@ use crate::api::common::on_drop::OnDrop;
 const HEADERS_MAX: usize = 64;
 /// Maximum size of a request's head.
 pub(super) const HEAD_MAX_BYTES: usize = 64 << 10;
-/// Additional connections for other nodes when clients use all the others. Elections must not
-/// depend on clients.
-const PEER_RESERVED_CONNECTIONS: u64 = 64;
+/// Memory of the buffers of a connection.
+const CONNECTION_BYTES: usize = 40 << 10;
+/// Memory of a request's task, besides its head.
+const REQUEST_BYTES: usize = 8 << 10;
+/// Memory of a header, besides its name and value.
+const HEADER_BYTES: usize = 128;
 /// Idle timeout of connections from other nodes. `header_timeout_ms` does not change it. The other
 /// node reuses a connection only for half of this time, so that it never sends a request over a
 /// connection that is closing.
@@ -76,7 +81,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 #[derive(Clone)]
 pub struct Server {
     pub(super) routes: watch::Receiver<Routes>,
-    pub(super) limits: LimitsConfig,
+    limits: LimitsConfig,
     clock: Arc<dyn Clock>,
     metrics: Arc<Metrics>,
     pub(super) tasks: Tasks,
@@ -90,31 +95,23 @@ pub struct Server {
     keyring: Option<Keyring>,
     /// Serializes the CPU-heavy part of client handshakes. Nodes do not wait.
     handshakes: Arc<Semaphore>,
-    /// For requests over HTTP/2, of which a connection may have many at a time.
-    pub(super) streams: Arc<Semaphore>,
-}
-
-/// Who may use a new connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ConnectionClass {
-    General,
-    PeersOnly,
+    admission: Admission,
+    /// Whether clients need a token.
+    requires_auth: bool,
 }
 
 /// The state of an open connection.
-#[derive(Default)]
 pub(super) struct Connection {
     /// Responses in progress.
-    in_flight: AtomicU32,
+    pub(super) in_flight: AtomicU32,
     /// End of the last response, by the node's clock.
     idle_since_ms: AtomicU64,
     is_peer: AtomicBool,
     /// Another node forwards requests of its clients over it.
     is_forwarding: AtomicBool,
-    /// Accepted when clients used all connections, so only other nodes may use it.
-    pub(super) is_peers_only: bool,
-    /// Must end: another connection needs its slot, or its client is too slow.
-    pub(super) evicted: AtomicBool,
+    /// Must end, because its client is too slow.
+    pub(super) is_overdue: AtomicBool,
+    pub(super) client: Client,
     pub(super) progress: Arc<ConnectionProgress>,
     pub(super) close: Notify,
     trust: OnceLock<ConnectionTrust>,
@@ -124,14 +121,13 @@ impl Server {
     /// Creates a server. The routes may be replaced while it runs.
     pub fn new(
         routes: watch::Receiver<Routes>,
-        limits: LimitsConfig,
+        (limits, admission): (LimitsConfig, Admission),
         clock: Arc<dyn Clock>,
         metrics: Arc<Metrics>,
         tasks: Tasks,
     ) -> Self {
         let (draining, peer_disconnects) = (Arc::default(), Arc::new(watch::Sender::new(0)));
         let (open, threads) = (Arc::default(), Threads::default());
-        let streams = usize::try_from(limits.connections_max).unwrap_or(usize::MAX);
         Self {
             routes,
             limits,
@@ -144,14 +140,16 @@ impl Server {
             threads,
             keyring: None,
             handshakes: Arc::new(Semaphore::new(1)),
-            streams: Arc::new(Semaphore::new(streams.min(Semaphore::MAX_PERMITS))),
+            admission,
+            requires_auth: false,
         }
     }
 
-    /// Serves clients on these threads, and speaks TLS with these keys.
+    /// Serves clients on these threads, and speaks TLS if the policy has keys.
     #[must_use]
-    pub fn with_threads_and_tls(self, threads: Threads, keyring: Option<Keyring>) -> Self {
-        Self { threads, keyring, ..self }
+    pub fn with_threads_and_auth(self, threads: Threads, auth: &AuthPolicy) -> Self {
+        let (keyring, requires_auth) = (auth.keyring().cloned(), auth.requires_auth());
+        Self { threads, keyring, requires_auth, ..self }
     }
 
     /// Changes whenever a connection with messages of another node ends.
@@ -207,49 +205,56 @@ impl Server {
         Ok(())
     }
 
+    /// Closes the connection if there is no socket for it.
     fn admit(&self, id: u64, stream: TcpStream) {
-        // The slots for other nodes are used up too, so the new connection is closed.
-        let Some(class) = self.acquire_slot() else { return };
+        let Ok(address) = stream.peer_addr().map(|address| address.ip()) else { return };
+        let tenant = if self.requires_auth { Tenant::Anonymous } else { address.into() };
+        let account = self.admission.open_account(tenant);
+        let Ok(permits) = account.admit_connection(CONNECTION_BYTES) else { return };
         let connection = Arc::new(Connection {
+            in_flight: AtomicU32::new(0),
             idle_since_ms: AtomicU64::new(self.now_ms()),
-            is_peers_only: class == ConnectionClass::PeersOnly,
-            ..Connection::default()
+            is_peer: AtomicBool::new(false),
+            is_forwarding: AtomicBool::new(false),
+            is_overdue: AtomicBool::new(false),
+            client: Client { account, address },
+            progress: Arc::default(),
+            close: Notify::new(),
+            trust: OnceLock::new(),
         });
         lock(&self.open).insert(id, connection.clone());
-        let gauge = self.metrics.api.http_connections.increment_scoped();
-        let open = ConnectionGuard { id, connection, server: self.clone(), _gauge: gauge };
+        let held = (permits, self.metrics.api.http_connections.increment_scoped());
+        let open = ConnectionGuard { id, connection, server: self.clone(), _held: held };
         self.tasks.spawn("http-connection", OnError::Log, log_connection_error(open.run(stream)));
-    }
-
-    /// Finds a slot for a new connection, evicting an idle one if needed. `None` if all connections
-    /// are busy.
-    fn acquire_slot(&self) -> Option<ConnectionClass> {
-        let mut open = lock(&self.open);
-        let (count, max) = (open.len() as u64, self.limits.connections_max);
-        if count < max {
-            return Some(ConnectionClass::General);
-        }
-        let has_spare = count < max.saturating_add(PEER_RESERVED_CONNECTIONS);
-        // A follower may soon send a request here. The next connection can take a free slot.
-        let is_spared = |it: &Connection| it.is_peers_only && count > max && has_spare;
-        let idle = open.iter().filter(|(_, it)| it.is_evictable() && !is_spared(it));
-        let since = |it: &Connection| it.idle_since_ms.load(Ordering::Relaxed);
-        let Some(id) = idle.min_by_key(|(_, it)| since(it)).map(|(id, _)| *id) else {
-            return has_spare.then_some(ConnectionClass::PeersOnly);
-        };
-        let closed = open.remove(&id)?;
-        closed.evicted.store(true, Ordering::Relaxed);
-        closed.close.notify_one();
-        // If the limit is still reached, the new connection gets the same kind of slot.
-        Some(if closed.is_peers_only && count > max {
-            ConnectionClass::PeersOnly
-        } else {
-            ConnectionClass::General
-        })
     }
 
     pub(super) fn now_ms(&self) -> u64 {
         whole_ms(self.clock.monotonic())
+    }
+
+    /// How the sender of a request has connected, and whether it may be another node.
+    fn trust(&self, state: &Connection) -> (Option<ConnectionTrust>, bool) {
+        let keyring = self.keyring.as_ref();
+        let trust =
+            keyring.zip(state.trust.get()).map(|(keyring, trust)| trust.revalidate(keyring));
+        let may_be_node = keyring.is_none_or(Keyring::allows_plaintext)
+            || matches!(trust, Some(ConnectionTrust::Node(_)));
+        (trust, may_be_node)
+    }
+
+    /// Charges a request whose head has arrived. Messages of other nodes are never refused.
+    pub(super) fn charge_request(
+        &self,
+        state: &Connection,
+        request: &Request<Body>,
+    ) -> Result<Permit, Exhausted> {
+        let target = request.uri().path_and_query().map_or(0, |it| it.as_str().len());
+        let headers = request.headers().iter();
+        let headers = headers.map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len());
+        // A handler copies the parameters, and a forwarded request the headers.
+        let bytes = REQUEST_BYTES + 4 * target + 2 * headers.sum::<usize>();
+        let is_exempt = is_peer_message(request) && self.trust(state).1;
+        state.client.account.begin_request(bytes, is_exempt)
     }
 
     /// Serves a request, which holds its permit until the whole response is consumed.
@@ -259,9 +264,10 @@ impl Server {
         &self,
         state: &Arc<Connection>,
         mut request: Request<Body>,
-        permit: Option<OwnedSemaphorePermit>,
+        permit: Result<Permit, Exhausted>,
     ) -> impl Future<Output = Response<impl HttpBody<Data = Bytes, Error = Error> + use<>>> + use<>
     {
+        let refused = permit.as_ref().err().copied();
         state.in_flight.fetch_add(1, Ordering::Relaxed);
         state.progress.on_request_head();
         let (connection, clock) = (state.clone(), self.clock.clone());
@@ -272,31 +278,25 @@ impl Server {
             connection.progress.on_response_done();
             connection.in_flight.fetch_sub(1, Ordering::Relaxed);
         });
-        let trust = self
-            .keyring
-            .as_ref()
-            .zip(state.trust.get())
-            .map(|(keyring, trust)| trust.revalidate(keyring));
-        let may_be_node = self.keyring.as_ref().is_none_or(Keyring::allows_plaintext)
-            || matches!(trust, Some(ConnectionTrust::Node(_)));
+        let (trust, may_be_node) = self.trust(state);
         let from_peer = may_be_node && is_peer_message(&request);
         let is_forwarded = may_be_node && request.headers().contains_key(FORWARDED_BY);
         if is_forwarded {
             state.is_forwarding.store(true, Ordering::Relaxed);
         }
-        let is_admitted = !state.is_peers_only || from_peer || is_forwarded || is_probe(&request);
         if let Some(trust) = trust {
             request.extensions_mut().insert(trust);
         }
-        let pending = if is_admitted {
-            self.routes.borrow().serve(request)
-        } else {
-            Box::pin(ready(overloaded_response(&request)))
+        request.extensions_mut().insert(state.client.clone());
+        let pending = match refused {
+            None => self.routes.borrow().serve(request),
+            Some(exhausted) => Box::pin(ready(overloaded_response(&request, exhausted))),
         };
         let (state, draining) = (state.clone(), self.draining.clone());
         pending.map(move |mut response| {
             if from_peer && response.status().is_success() {
                 state.is_peer.store(true, Ordering::Relaxed);
+                state.client.account.identify(&Tenant::Node);
             }
             if state.is_client() && draining.load(Ordering::Relaxed) {
                 response.headers_mut().insert(header::CONNECTION, CLOSE);
@@ -312,7 +312,9 @@ impl Server {
 
     async fn serve(&self, socket: Socket, state: &Arc<Connection>) -> hyper::Result<()> {
         let service = service_fn(|request: Request<Incoming>| {
-            self.respond(state, request.map(Body::new), None).never_error()
+            let request = request.map(Body::new);
+            let permit = self.charge_request(state, &request);
+            self.respond(state, request, permit).never_error()
         });
         let connection = http1::Builder::new()
             .max_headers(HEADERS_MAX)
@@ -327,15 +329,15 @@ impl Server {
             result = connection.as_mut() => return result,
             () = state.close.notified() => {}
         }
-        let is_evicted = state.evicted.load(Ordering::Relaxed);
-        if is_evicted && state.is_idle() {
+        let is_overdue = state.is_overdue.load(Ordering::Relaxed);
+        if is_overdue && state.is_idle() {
             // This loses at most the first bytes of a request's head, which had no effect yet. A
             // graceful shutdown would wait for the rest of the head.
             return Ok(());
         }
         // From now on each response says that it is the last one. An earlier response may still be
         // on its way, and its client may send one more request.
-        while state.is_client() && !is_evicted {
+        while state.is_client() && !is_overdue {
             // Cancel-safe, and in the same order as above.
             tokio::select! {
                 biased;
@@ -360,7 +362,7 @@ impl Server {
             let is_late = tokio::select! {
                 biased;
                 result = connection.as_mut() => return result,
-                () = state.close.notified() => state.evicted.load(Ordering::Relaxed),
+                () = state.close.notified() => state.is_overdue.load(Ordering::Relaxed),
                 () = tokio::time::sleep(self.limits.header_timeout) => true,
             };
             if is_late && state.is_idle() {
@@ -371,7 +373,7 @@ impl Server {
 
     /// Ends the connections of clients that are too slow with a request's head (SV2). Also ends
     /// connections of other nodes that have been idle for long: such a node may have lost power,
-    /// and its connections are never closed to free a slot.
+    /// and its connections are never evicted.
     fn close_slow(&self) {
         let now_ms = self.now_ms();
         let is_abandoned = |it: &Connection| {
@@ -381,7 +383,7 @@ impl Server {
         for it in
             lock(&self.open).values().filter(|it| it.progress.is_head_overdue() || is_abandoned(it))
         {
-            it.evicted.store(true, Ordering::Relaxed);
+            it.is_overdue.store(true, Ordering::Relaxed);
             it.close.notify_one();
         }
     }
@@ -424,178 +426,7 @@ async fn accept(listeners: &[TcpListener]) -> io::Result<(TcpStream, SocketAddr)
     .await
 }
 
-/// A connection in the list of open ones, until this is dropped.
-struct ConnectionGuard {
-    id: u64,
-    connection: Arc<Connection>,
-    server: Server,
-    _gauge: GaugeGuard,
-}
-
-impl Drop for ConnectionGuard {
-    fn drop(&mut self) {
-        lock(&self.server.open).remove(&self.id);
-        if self.connection.is_peer.load(Ordering::Relaxed) {
-            self.server.peer_disconnects.send_modify(|count| *count = count.wrapping_add(1));
-        }
-    }
-}
-
-impl ConnectionGuard {
-    /// Serves the connection until it ends, on another thread if there is one for it.
-    async fn run(self, stream: TcpStream) -> io::Result<()> {
-        // Small responses must not wait in the kernel.
-        let _ = stream.set_nodelay(true);
-        let thread = self.server.threads.for_connection(self.id);
-        let preface = self.peek_preface(&stream).await?;
-        if self.server.keyring.is_some() && preface == Preface::Tls {
-            return self.spawn_tls(stream);
-        }
-        if self.server.keyring.is_some() {
-            let _ = self.connection.trust.set(ConnectionTrust::from_plain_stream(&stream)?);
-        }
-        let mut socket = Socket::Plain(self.with_timeouts(stream));
-        let is_http2 = preface == Preface::Http2;
-        let Some(thread) = thread.filter(|_| preface != Preface::PeerMessage) else {
-            return self.serve(socket, is_http2).await;
-        };
-        let tasks = self.server.tasks.clone();
-        let serve = async move {
-            socket.move_to_current_runtime()?;
-            self.serve(socket, is_http2).await
-        };
-        tasks.spawn_on(&thread, "http-connection", OnError::Log, log_connection_error(serve));
-        Ok(())
-    }
-
-    fn with_timeouts(&self, stream: TcpStream) -> TimeoutStream {
-        TimeoutStream::new(stream, self.connection.progress.clone(), self.server.metrics.clone())
-    }
-
-    /// What the connection begins with (TH1).
-    async fn peek_preface(&self, stream: &TcpStream) -> io::Result<Preface> {
-        // All branches are cancel-safe: nothing is read yet.
-        tokio::select! {
-            preface = threads::peek_preface(stream) => preface,
-            // SV2, for a client that sends nothing at all.
-            () = tokio::time::sleep(self.server.limits.header_timeout) => {
-                Err(io::Error::new(io::ErrorKind::TimedOut, "no request arrived"))
-            }
-            () = self.connection.close.notified() => {
-                // Another connection has its slot now (SV1).
-                if self.connection.evicted.load(Ordering::Relaxed) {
-                    return Err(io::ErrorKind::ConnectionAborted.into());
-                }
-                // Notifies again, because `serve` waits for this too.
-                self.connection.close.notify_one();
-                // A client that has just connected may be about to send a request.
-                let preface = timeout(LINGER, threads::peek_preface(stream)).await;
-                preface.unwrap_or(Ok(Preface::PeerMessage))
-            }
-        }
-    }
-
-    /// Performs the handshake on another thread (TH2). The messages of other nodes, and on a small
-    /// machine also the requests of clients, continue on the main thread.
-    fn spawn_tls(self, stream: TcpStream) -> io::Result<()> {
-        let (threads, tasks) = (self.server.threads.clone(), self.server.tasks.clone());
-        let Some(thread) = threads.for_handshakes() else {
-            return Err(io::Error::other("there is no thread for handshakes"));
-        };
-        let mut stream = self.with_timeouts(stream);
-        let home = tasks.clone();
-        let handshake = async move {
-            stream.move_to_current_runtime()?;
-            let (mut socket, key) = self.await_handshake(stream).await?;
-            let _ = self
-                .connection
-                .trust
-                .set(key.map_or(ConnectionTrust::Private, ConnectionTrust::Node));
-            let thread = threads.for_connection(self.id).filter(|_| key.is_none());
-            let serve = async move {
-                socket.move_to_current_runtime()?;
-                let is_http2 = socket.negotiated_http2();
-                self.serve(socket, is_http2).await
-            };
-            match thread {
-                Some(thread) => {
-                    home.spawn_on(
-                        &thread,
-                        "http-connection",
-                        OnError::Log,
-                        log_connection_error(serve),
-                    );
-                }
-                None => home.spawn("http-connection", OnError::Log, log_connection_error(serve)),
-            }
-            Ok(())
-        };
-        tasks.spawn_on(&thread, "http-connection", OnError::Log, log_connection_error(handshake));
-        Ok(())
-    }
-
-    /// Performs the handshake. If the connection must end, it does so at once only to free a slot.
-    async fn await_handshake(&self, stream: TimeoutStream) -> io::Result<(Socket, Option<KeyId>)> {
-        let mut handshake = pin!(self.tls_handshake(stream));
-        let deadline = Instant::now() + self.server.limits.header_timeout;
-        let mut must_close = false;
-        let result = loop {
-            // All branches are cancel-safe: `handshake` is polled again.
-            tokio::select! {
-                result = handshake.as_mut() => break result,
-                () = tokio::time::sleep_until(deadline) => {
-                    return Err(io::ErrorKind::TimedOut.into());
-                }
-                () = self.connection.close.notified() => {
-                    if self.connection.evicted.load(Ordering::Relaxed) {
-                        return Err(io::ErrorKind::ConnectionAborted.into());
-                    }
-                    must_close = true;
-                }
-            }
-        };
-        if must_close {
-            // `serve` waits for this too.
-            self.connection.close.notify_one();
-        }
-        result
-    }
-
-    async fn tls_handshake(&self, stream: TimeoutStream) -> io::Result<(Socket, Option<KeyId>)> {
-        let Some(keyring) = &self.server.keyring else {
-            return Err(io::ErrorKind::NotFound.into());
-        };
-        let local = stream.local_ip()?;
-        let hello = accept::read_client_hello(stream).await?;
-        let is_node = hello.claims_to_be_peer();
-        let mut finishing = pin!(hello.finish(keyring, local));
-        let permit = if is_node { None } else { self.server.handshakes.acquire().await.ok() };
-        // The first poll creates the certificate and the keys. Then the client has to respond.
-        let first_poll = poll_immediate(finishing.as_mut()).await;
-        // Other handshakes progress before the next client's turn.
-        tokio::task::yield_now().await;
-        drop(permit);
-        let (stream, key) = match first_poll {
-            Some(finished) => finished?,
-            None => finishing.await?,
-        };
-        Ok((Socket::Encrypted(Box::new(stream)), key))
-    }
-
-    async fn serve(&self, socket: Socket, is_http2: bool) -> io::Result<()> {
-        let (server, connection) = (&self.server, &self.connection);
-        if is_http2 {
-            return Box::pin(server.serve_http2(socket, connection)).await;
-        }
-        server.serve(socket, connection).await.map_err(io::Error::other)
-    }
-}
-
 impl Connection {
-    fn is_evictable(&self) -> bool {
-        self.is_idle() && !self.is_peer.load(Ordering::Relaxed)
-    }
-
     pub(super) fn idle_for(&self, now_ms: u64) -> Duration {
         let since = self.idle_since_ms.load(Ordering::Relaxed);
         Duration::from_millis(now_ms.saturating_sub(since))

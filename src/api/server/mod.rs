@@ -1,5 +1,6 @@
 //! From a socket to a handler: connections, HTTP/2, routing and authentication.
 
+mod admit;
 mod authenticate;
 pub mod bootstrap_routes;
 mod endpoint;
@@ -13,4 +14,5 @@ pub(crate) mod routes;
 mod schemas;
 pub mod threads;
 mod timeouts;
+mod unread_input;
 mod write_coalescing;

@@ -3,7 +3,6 @@
 
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
-use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Request, State};
@@ -11,6 +10,7 @@ use axum::http::header::{self, Entry};
 use axum::http::{HeaderName, HeaderValue, Method, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, on, post};
+use bitacora_admission::{Class, Exhausted};
 use bitacora_faults::PanicSite;
 use bitacora_os::process;
 use bitacora_peer::Rpc;
@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use tower::ServiceExt;
 use tracing::Instrument;
 
+use super::admit;
 use super::authenticate::authenticate;
 use super::endpoint::{Endpoint, handler};
 use super::endpoints::ENDPOINTS;
@@ -34,13 +35,16 @@ use crate::api::common::{body, params};
 use crate::api::http::admin::faults;
 use crate::api::http::{legacy, peers};
 use crate::api::{App, etcd};
-use crate::store::{ErrorCode, WriteOutcome};
+use crate::store::ErrorCode;
 
 /// Counted when the client disconnects before its response. nginx uses the same code.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
 const KV_LIST_PATH: &str = "/v1/kv";
 const NODE: HeaderName = HeaderName::from_static("bitacora-node");
 const LEADER: HeaderName = HeaderName::from_static("bitacora-leader");
+
+/// The permission that a route requires, and its priority; `None` for messages between nodes.
+type Rules = (Permission, Option<Class>);
 
 /// The routes of a node.
 #[derive(Clone)]
@@ -81,21 +85,21 @@ impl Routes {
 /// `path` is spelled as in `ENDPOINTS`, and is empty if no endpoint matches.
 fn route<H>(
     path: &'static str,
-    permission: Permission,
+    rules: Rules,
     handler: H,
 ) -> impl Fn(State<App>, Request) -> BoxFuture<'static, Response> + Clone
 where
     H: Fn(Request, App) -> BoxFuture<'static, Response> + Copy + Send + Sync + 'static,
 {
-    move |State(app), request| serve(app, path, permission, handler, request).boxed()
+    move |State(app), request| serve(app, path, rules, handler, request).boxed()
 }
 
 fn router(app: App) -> Router {
     let mut router = Router::new();
-    for Endpoint { method, path, permission, handler, .. } in ENDPOINTS {
+    for Endpoint { method, path, permission, class, handler, .. } in ENDPOINTS {
         // `*`: a key and a call may contain slashes.
         let pattern = path.replace("{key}", "{*key}").replace("{call}", "{*call}");
-        let endpoint = |path| on(*method, route(path, *permission, *handler));
+        let endpoint = |path| on(*method, route(path, (*permission, Some(*class)), *handler));
         router = router.route(&pattern, endpoint(path));
         // Without a key, a write learns that the key is missing, and `GET` lists all keys.
         let is_key_write = *path == "/v1/kv/{key}" && *method != MethodFilter::GET;
@@ -107,13 +111,15 @@ fn router(app: App) -> Router {
     // token but a certificate, which `peers` checks.
     for rpc in Rpc::ALL {
         let receive = move |request, app| receive_peer_message(app, rpc, request).boxed();
-        router = router.route(rpc.path(), post(route(rpc.path(), Public, receive)));
+        router = router.route(rpc.path(), post(route(rpc.path(), (Public, None), receive)));
     }
-    let replicate = route(LEGACY_REPLICATE_PATH, Authenticated, handler!(legacy::replicate));
+    let unknown = (Authenticated, Some(Class::Regular));
+    let replicate =
+        route(LEGACY_REPLICATE_PATH, (Authenticated, None), handler!(legacy::replicate));
     router
         .route(LEGACY_REPLICATE_PATH, post(replicate))
-        .method_not_allowed_fallback(route("", Authenticated, handler!(method_not_allowed)))
-        .fallback(route("", Authenticated, handler!(no_such_route)))
+        .method_not_allowed_fallback(route("", unknown, handler!(method_not_allowed)))
+        .fallback(route("", unknown, handler!(no_such_route)))
         .with_state(app)
 }
 
@@ -124,13 +130,9 @@ async fn receive_peer_message(app: App, rpc: Rpc, request: Request) -> Response 
     }
 }
 
-/// The response if the node has reached `connections_max`.
-pub(super) fn overloaded_response(request: &Request) -> Response {
-    let detail =
-        "all connections of this node are busy (connections_max); try another node, or try later";
-    let error =
-        ApiError::new(ErrorCode::Overloaded, detail).with_retry_after(Duration::from_secs(1));
-    let mut response = error.with_outcome(WriteOutcome::NotApplied).into_response();
+/// The response to a request for which there is no memory at all.
+pub(super) fn overloaded_response(request: &Request, exhausted: Exhausted) -> Response {
+    let mut response = admit::refusal_error(exhausted).into_response();
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     let is_etcd = request.uri().path().starts_with(ETCD_PREFIX);
     if is_etcd {
@@ -146,12 +148,6 @@ pub(super) fn is_peer_message(request: &Request) -> bool {
     request.method() == Method::POST && rpcs.map(|rpc| rpc.path()).any(|known| known == path)
 }
 
-/// Monitoring must reach a busy node too, or it reports the node as dead.
-pub(super) fn is_probe(request: &Request) -> bool {
-    request.method() == Method::GET
-        && ["/livez", "/readyz", "/health", "/metrics"].contains(&request.uri().path())
-}
-
 async fn no_such_route(uri: Uri) -> ApiError {
     let detail = format!("there is no route {}; GET / lists all routes", uri.path());
     ApiError::new(ErrorCode::NoSuchRoute, detail)
@@ -165,18 +161,20 @@ async fn method_not_allowed(method: Method, uri: Uri) -> ApiError {
     ApiError::new(ErrorCode::MethodNotAllowed, detail)
 }
 
-/// Serves every request: authenticates, counts, times and traces it, catches a panic of its
-/// handler, and adds the names of this node and the leader.
+/// Serves every request: authenticates, admits, counts, times and traces it, catches a panic
+/// of its handler, and adds the names of this node and the leader.
 async fn serve(
     app: App,
     route: &'static str,
-    permission: Permission,
+    (permission, class): Rules,
     handler: impl Fn(Request, App) -> BoxFuture<'static, Response>,
     mut request: Request,
 ) -> Response {
     let app = &app;
     let run_handler = move |request| handler(request, app.clone());
     let is_etcd = request.uri().path().starts_with(ETCD_PREFIX);
+    let etcd_rules = if is_etcd { etcd::method_rules(request.uri()) } else { None };
+    let (permission, class) = etcd_rules.map_or((permission, class), |it| (it.0, Some(it.1)));
     let method = request.method().clone();
     let encoding = etcd::Encoding::from_headers(request.headers());
     let started = Instant::now();
@@ -195,16 +193,22 @@ async fn serve(
         let refused = check_request(app, route, permission, &mut request).await;
         is_unauthenticated =
             matches!(Access::from_extensions(app, request.extensions()), Access::Anonymous);
-        match (refused, &app.fault_injector) {
-            (Some(refused), _) => refused.into_response(),
-            (None, Some(injector)) => {
-                if endpoint.endpoint.is_traced {
-                    injector.faults.panic_if_injected(PanicSite::Request);
-                    injector.faults.panic_if_injected(PanicSite::Lock);
-                }
-                Box::pin(faults::serve_with_link_faults(injector, request, run_handler)).await
+        let handle = async |request| {
+            let Some(injector) = &app.fault_injector else { return run_handler(request).await };
+            if endpoint.endpoint.is_traced {
+                injector.faults.panic_if_injected(PanicSite::Request);
+                injector.faults.panic_if_injected(PanicSite::Lock);
             }
-            (None, None) => run_handler(request).await,
+            Box::pin(faults::serve_with_link_faults(injector, request, run_handler)).await
+        };
+        match class {
+            // Messages of other nodes wait for nothing.
+            None if refused.is_none() && app.auth.may_act_as_node(request.extensions()) => {
+                handle(request).await
+            }
+            class => {
+                admit::run(app, class.unwrap_or(Class::Regular), (request, refused), handle).await
+            }
         }
     };
     let response = AssertUnwindSafe(respond).catch_unwind().instrument(traced.span.clone()).await;

@@ -343,19 +343,19 @@ impl AsyncWrite for TimeoutStream {
         self.progress.set_head(CLOSING);
         let close_deadline =
             *self.close_deadline.get_or_insert_with(|| Instant::now() + DISCARD_TIMEOUT);
-        let (mut space, mut pause) = ([0; DISCARD_BUFFER_BYTES], DISCARD_FIRST_BYTE_TIMEOUT);
-        loop {
-            let mut rest = ReadBuf::new(&mut space);
-            match self.as_mut().poll_read(cx, &mut rest)? {
-                Poll::Ready(()) if rest.filled().is_empty() || Instant::now() >= close_deadline => {
-                    return Poll::Ready(Ok(()));
-                }
-                Poll::Ready(()) => (self.timer, pause) = (None, DISCARD_IDLE_TIMEOUT),
-                Poll::Pending => break,
+        let wait = |pause| Box::pin(sleep_until(close_deadline.min(Instant::now() + pause)));
+        let mut space = [0; DISCARD_BUFFER_BYTES];
+        let mut rest = ReadBuf::new(&mut space);
+        if self.as_mut().poll_read(cx, &mut rest)?.is_ready() {
+            if rest.filled().is_empty() || Instant::now() >= close_deadline {
+                return Poll::Ready(Ok(()));
             }
+            // One read in each turn, because no tenant pays for this.
+            self.timer = Some(wait(DISCARD_IDLE_TIMEOUT));
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
         }
-        let deadline = close_deadline.min(Instant::now() + pause);
-        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
+        let timer = self.timer.get_or_insert_with(|| wait(DISCARD_FIRST_BYTE_TIMEOUT));
         timer.as_mut().poll(cx).map(Ok)
     }
 }

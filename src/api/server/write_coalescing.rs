@@ -15,6 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::h2_authority::AuthorityRewriter;
 use super::timeouts::Socket;
+use super::unread_input::UnreadInput;
 
 /// With this many bytes buffered, a write waits until they are sent.
 const BUFFER_MAX_BYTES: usize = 64 << 10;
@@ -47,8 +48,8 @@ impl WriteBuffer {
 }
 
 impl CoalescingWriter {
-    pub(super) fn new(socket: Socket) -> Self {
-        let (rewriter, unsent) = (AuthorityRewriter::new(), BytesMut::new());
+    pub(super) fn new(socket: Socket, input: Arc<UnreadInput>) -> Self {
+        let (rewriter, unsent) = (AuthorityRewriter::new(input), BytesMut::new());
         Self(Arc::new(Mutex::new(WriteBuffer { socket, rewriter, unsent })))
     }
 
@@ -76,7 +77,12 @@ impl AsyncRead for CoalescingWriter {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let WriteBuffer { socket, rewriter, .. } = &mut *lock(&self.0);
+        let mut connection = lock(&self.0);
+        // h2 would queue the responses to a client that sends and does not read, without a limit.
+        if connection.unsent.len() >= BUFFER_MAX_BYTES {
+            ready!(connection.poll_send(cx))?;
+        }
+        let WriteBuffer { socket, rewriter, .. } = &mut *connection;
         rewriter.poll_read(socket, cx, buffer)
     }
 }

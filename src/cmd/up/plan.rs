@@ -334,7 +334,7 @@ mod tests {
         ] {
             assert!(is_excluded_env_var(OsStr::new(name)), "{name}");
         }
-        for name in ["BITACORA_STATE_MAX_BYTES", "PATH"] {
+        for name in ["BITACORA_MEMORY_MAX_BYTES", "PATH"] {
             assert!(!is_excluded_env_var(OsStr::new(name)), "{name}");
         }
     }

@@ -38,6 +38,7 @@ const MEMBER_CHECKS: &[fn(&MemberReport, &Report) -> CheckResult] = &[
     slow_disk,
     disk_full,
     low_disk_space,
+    overloaded,
     cpu_starved,
     clock_skew,
 ];
@@ -302,6 +303,16 @@ fn low_disk_space(_: &MemberReport, report: &Report) -> CheckResult {
             "free some space before the node has to refuse writes",
         )
     })
+}
+
+fn overloaded(_: &MemberReport, report: &Report) -> CheckResult {
+    Some(Warning.finding(
+        "overloaded",
+        format!("it shed load in the last minute: {}", report.shortage.as_ref()?),
+        "other tenants keep their share. If this load is a mistake, stop the client or run \
+         `bitacora token revoke NAME`. Otherwise spread it over the nodes, or raise \
+         memory_max_bytes (for memory) or the limit on open files (for sockets)",
+    ))
 }
 
 fn cpu_starved(_: &MemberReport, report: &Report) -> CheckResult {

@@ -62,7 +62,7 @@ pub(super) fn encode_writes(changes: &[KeyChange]) -> io::Result<Vec<u8>> {
 /// The line for entries that the history no longer has.
 pub(super) fn encode_gap(entries: Range<Index>) -> io::Result<Vec<u8>> {
     let skipped = Skipped { from: entries.start.get(), to: entries.end.get().saturating_sub(1) };
-    let note = "a snapshot has replaced these entries, or they exceed changes_max_bytes";
+    let note = "a snapshot has replaced these entries, or they have left the history";
     let mut text = serde_json::to_vec(&GapLine { skipped, note })?;
     text.push(b'\n');
     Ok(text)

@@ -197,13 +197,15 @@ impl Raft {
     /// Returns an error if this node is not the leader, no majority confirms it, or consensus has
     /// stopped.
     pub async fn read_barrier(&self) -> Result<(), BarrierError> {
-        let raft = &self.inner.openraft;
-        let confirm = async move || {
-            let barrier = raft.get_read_linearizer(ReadPolicy::ReadIndex).await?;
-            let ready = barrier.await_ready(raft).await;
-            ready.map(|_| ()).map_err(|fatal| BarrierError::Stopped(fatal.to_string()))
+        let confirm = || {
+            let raft = self.inner.openraft.clone();
+            async move {
+                let barrier = raft.get_read_linearizer(ReadPolicy::ReadIndex).await?;
+                let ready = barrier.await_ready(&raft).await;
+                ready.map(|_| ()).map_err(|fatal| BarrierError::Stopped(fatal.to_string()))
+            }
         };
-        self.inner.barriers.join_next_round(confirm).await
+        self.inner.barriers.join_next_round(&self.inner.context.tasks, confirm).await
     }
 
     /// The span of the batch that wrote an entry, if that span is not in the entry's own trace.
@@ -476,7 +478,7 @@ impl Raft {
         self.with_state(StateView::estimated_bytes)
     }
 
-    /// Sets the memory that recent changes may take, up to `changes_max_bytes`.
+    /// Sets the memory that recent changes may take, up to their part of `memory_max_bytes`.
     pub(crate) fn set_history_limit(&self, max_bytes: u64) {
         self.inner.machine.set_history_limit(max_bytes);
     }

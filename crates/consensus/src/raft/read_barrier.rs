@@ -4,11 +4,13 @@
 //! `ReadIndex`, Ongaro's thesis §6.4). All reads that arrive before a round starts share its
 //! result. While one round is in flight, reads accumulate for the next.
 
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bitacora_os::lock;
-use tokio::sync::OnceCell;
+use bitacora_tasks::{OnError, Tasks};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::error::BarrierError;
@@ -17,12 +19,15 @@ use super::error::BarrierError;
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(5);
 
 type BarrierResult = Result<(), BarrierError>;
-/// The reads that share a result. One read runs the round; if it is cancelled, another retries.
-type Round = Arc<OnceCell<BarrierResult>>;
+/// The result that some reads share.
+type Round = watch::Receiver<Option<BarrierResult>>;
 
 /// Batches concurrent reads into `ReadIndex` rounds.
 #[derive(Default)]
-pub(super) struct ReadBarriers {
+pub(super) struct ReadBarriers(Arc<Rounds>);
+
+#[derive(Default)]
+struct Rounds {
     /// New reads join this round. `None` until a read arrives after the last round started.
     next: Mutex<Option<Round>>,
     /// Held while a round is in flight.
@@ -30,66 +35,74 @@ pub(super) struct ReadBarriers {
 }
 
 impl ReadBarriers {
-    /// Joins the round that has not started yet, or creates one.
-    pub(super) fn join_next_round<F>(
+    /// Joins the round that has not started yet, or creates one. A round has a task of its own: a
+    /// request that ran it could be throttled, and would delay the reads of other clients.
+    pub(super) fn join_next_round<F, C>(
         &self,
-        confirm: impl FnOnce() -> F,
-    ) -> impl Future<Output = BarrierResult>
+        tasks: &Tasks,
+        confirm: C,
+    ) -> impl Future<Output = BarrierResult> + use<F, C>
     where
-        F: Future<Output = BarrierResult>,
+        C: FnOnce() -> F,
+        F: Future<Output = BarrierResult> + Send + 'static,
     {
-        let round = lock(&self.next).get_or_insert_default().clone();
+        let start = || {
+            let (result, round) = watch::channel(None);
+            tasks.spawn("read-barrier", OnError::Log, self.0.clone().run(confirm(), result));
+            round
+        };
+        let mut round = lock(&self.0.next).get_or_insert_with(start).clone();
         async move {
-            // Boxed: keeps the future of a waiting request small.
-            let run_round = || {
-                Box::pin(async {
-                    // First, other requests that have already come can join.
-                    tokio::task::yield_now().await;
-                    let _guard = timeout(BATCH_WAIT_MAX, self.in_flight.lock()).await;
-                    // A read that arrives from now on needs another round.
-                    lock(&self.next).take_if(|next| Arc::ptr_eq(next, &round));
-                    confirm().await
-                })
-            };
-            round.get_or_init(run_round).await.clone()
+            let result = round.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+            result.unwrap_or_else(|| Err(BarrierError::Stopped("the node is stopping".to_owned())))
         }
+    }
+}
+
+impl Rounds {
+    async fn run(
+        self: Arc<Self>,
+        confirm: impl Future<Output = BarrierResult>,
+        result: watch::Sender<Option<BarrierResult>>,
+    ) -> Result<(), Infallible> {
+        // First, other requests that have already come can join.
+        tokio::task::yield_now().await;
+        let _guard = timeout(BATCH_WAIT_MAX, self.in_flight.lock()).await;
+        // A read that arrives from now on needs another round.
+        lock(&self.next).take();
+        // Both branches are cancel-safe. The round ends with the deadline of its last read.
+        tokio::select! {
+            biased;
+            confirmed = confirm => drop(result.send(Some(confirmed))),
+            () = result.closed() => {}
+        }
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU32, Ordering};
-
     use super::*;
 
     #[tokio::test]
     async fn reads_share_a_round_only_if_they_arrive_before_it_starts() {
-        let (barriers, rounds) = (ReadBarriers::default(), Arc::new(AtomicU32::new(0)));
+        let (barriers, tasks) = (ReadBarriers::default(), Tasks::new());
+        let (started, mut rounds) = watch::channel(0);
         let join = || {
-            let rounds = rounds.clone();
-            barriers.join_next_round(move || async move {
-                rounds.fetch_add(1, Ordering::Relaxed);
+            let started = started.clone();
+            barriers.join_next_round(&tasks, move || async move {
+                started.send_modify(|rounds| *rounds += 1);
                 tokio::task::yield_now().await;
                 Ok(())
             })
         };
-        let (mut first, second) = (Box::pin(join()), join());
-        assert!(futures_util::poll!(&mut first).is_pending(), "it asks for both, and is cancelled");
+        let (first, second) = (join(), join());
         drop(first);
-        assert_eq!((second.await, rounds.load(Ordering::Relaxed)), (Ok(()), 1));
-        let third = join();
-        let mut fourth = Box::pin(join());
-        assert!(futures_util::poll!(&mut fourth).is_pending(), "others can join");
-        assert!(futures_util::poll!(&mut fourth).is_pending(), "the round has started");
-        let fifth = join();
-        assert_eq!(rounds.load(Ordering::Relaxed), 2);
-        let sixth = join();
-        let responses = tokio::join!(third, fourth, fifth, sixth);
+        assert_eq!((second.await, *rounds.borrow()), (Ok(()), 1));
+        let (third, fourth) = (join(), join());
+        rounds.wait_for(|rounds| *rounds == 2).await.unwrap();
+        let responses = tokio::join!(third, fourth, join(), join());
         assert_eq!(responses, (Ok(()), Ok(()), Ok(()), Ok(())));
-        assert_eq!(
-            rounds.load(Ordering::Relaxed),
-            3,
-            "the last two arrived while it was in flight"
-        );
+        assert_eq!(*rounds.borrow(), 3, "the last two arrived while it was in flight");
     }
 }

@@ -26,8 +26,8 @@ use self::txn::{KeyRange, Txn, TxnError, TxnResult};
 /// A command with the data that the leader adds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proposal {
-    /// The leader's wall clock in milliseconds since 1970. For display only: no decision may depend
-    /// on it.
+    /// The leader's wall clock in milliseconds since 1970. Besides display, it only decides which
+    /// old write ids are evicted first.
     pub wall_unix_ms: u64,
     /// The node that appended the command to the log.
     pub origin: NodeName,

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use bitacora_types::{Key, LeaseId, Right, Rights};
 
 use super::txn::{KeyRange, Txn, TxnKind, TxnOp};
-use super::{Command, Precondition};
+use super::{Command, Expiry, Precondition};
 
 /// Why a token does not allow a command.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -33,9 +33,12 @@ pub enum Denied {
         /// For these keys.
         keys: KeyRange,
     },
-    /// Revoking the lease would remove other keys, whose names this client must not see.
-    #[error("lease {0} has keys that the token may not write; use a token that may write all")]
-    LeaseKeys(LeaseId),
+    /// The lease belongs to others. The message does not reveal their keys.
+    #[error(
+        "lease {0} has keys that the token may not write, or it is empty and another token has \
+         granted it; grant a lease of your own"
+    )]
+    Lease(LeaseId),
 }
 
 fn describe_range(keys: &KeyRange) -> String {
@@ -54,28 +57,32 @@ fn describe_range(keys: &KeyRange) -> String {
 
 impl Command {
     /// Why a token with these rights does not allow the command. The state also checks the keys of
-    /// the leases in [`Command::revoked_leases`].
+    /// the leases in [`Command::used_leases`].
     pub fn denial_reason(&self, rights: &Rights) -> Option<Denied> {
         if rights.admin { None } else { Authorizer(rights).check_command(self).err() }
     }
 
-    /// The leases that the command may revoke.
-    pub fn revoked_leases(&self) -> BTreeSet<LeaseId> {
+    /// The leases that the command may revoke, or attach a key to.
+    pub fn used_leases(&self) -> BTreeSet<LeaseId> {
         let mut leases = BTreeSet::new();
-        if let Self::Txn(txn) = self.without_write_id() {
-            collect_revoked(txn, &mut leases);
+        match self.without_write_id() {
+            Self::Put { expiry: Expiry::WithLease(lease), .. } => leases.extend([*lease]),
+            Self::Txn(txn) => collect_leases(txn, &mut leases),
+            _ => {}
         }
         leases
     }
 }
 
-fn collect_revoked(txn: &Txn, leases: &mut BTreeSet<LeaseId>) {
+fn collect_leases(txn: &Txn, leases: &mut BTreeSet<LeaseId>) {
     for op in txn.then.iter().chain(&txn.otherwise) {
         match op {
-            TxnOp::Revoke { lease, .. } => {
+            TxnOp::Revoke { lease, .. }
+            | TxnOp::Put { lease: Some(lease), .. }
+            | TxnOp::Update { lease: Some(Some(lease)), .. } => {
                 leases.insert(*lease);
             }
-            TxnOp::Txn(txn) | TxnOp::Branch(txn) => collect_revoked(txn, leases),
+            TxnOp::Txn(txn) | TxnOp::Branch(txn) => collect_leases(txn, leases),
             _ => {}
         }
     }
@@ -109,6 +116,10 @@ impl Authorizer<'_> {
         match command.without_write_id() {
             Command::Put { key, precondition, .. } | Command::Delete { key, precondition } => {
                 self.check_change(key, *precondition)
+            }
+            // A transaction without operations would still become an entry of the log.
+            Command::Txn(_) if self.0.read.is_empty() && self.0.write.is_empty() => {
+                Err(Denied::NoWriteRight)
             }
             Command::Txn(txn) => self.check_txn(txn),
             Command::Cancel { .. } => self.check_any_write(),

@@ -39,6 +39,16 @@ pub struct Txn {
 }
 
 impl Txn {
+    /// The number of its conditions and operations, nested ones included.
+    pub fn element_count(&self) -> usize {
+        let count = |op: &TxnOp| match op {
+            TxnOp::Txn(txn) | TxnOp::Branch(txn) => txn.element_count().saturating_add(1),
+            _ => 1,
+        };
+        let ops = self.then.iter().chain(&self.otherwise).map(count);
+        ops.fold(self.conditions.len(), usize::saturating_add)
+    }
+
     /// How much space it may need.
     pub(super) fn growth(&self) -> StateGrowth {
         let growth = |op: &TxnOp| match op {
@@ -370,9 +380,9 @@ pub enum TxnError {
     /// All keys of a lease are removed in one entry.
     #[error("lease {0} has 10,000 keys, and cannot have more; grant another one")]
     LeaseFull(LeaseId),
-    /// A client has chosen all ids of the entry.
-    #[error("no id is free for a new lease; try again")]
-    NoFreeLeaseId,
+    /// Placeholder for the error of an old transaction, which was evicted.
+    #[error("the transaction failed, and the reason is no longer kept")]
+    Evicted,
     /// An `Update` changes only keys that exist.
     #[error("there is no key {:?}, so no part of it can change; use put", .0.to_string_lossy())]
     NoSuchKey(Key),

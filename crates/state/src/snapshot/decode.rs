@@ -7,13 +7,13 @@ use std::sync::mpsc::{self, Sender};
 use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, LeaseId, Position, Term, Value, WriteId};
 
 use super::{ENTRY_FIXED, MAGIC, SnapshotError};
-use crate::State;
 use crate::changes::{ChangeHistory, KeyChange};
 use crate::command::{Format, TokenOutcome, decode_outcome, decode_token};
 use crate::dedup::{DedupTable, WriteRecord};
 use crate::kv::{StateView, with_digest};
 use crate::leases::Lease;
 use crate::tokens::Tokens;
+use crate::{Owner, State};
 
 /// At most this much memory is allocated in advance because of a length in the input (SN3).
 const PREALLOCATE_MAX_BYTES: u64 = 64 << 10;
@@ -199,10 +199,12 @@ impl<R: Read> Decoder<R> {
         let mut writes = DedupTable::default();
         let mut last = None;
         for _ in 0..self.u64("writes")? {
+            let owner = Owner(self.u64("write")?);
             let position = Position {
                 term: Term::new(self.u64("write")?),
                 index: Index::new(self.u64("write")?),
             };
+            let wall_unix_ms = self.u64("write")?;
             let command_hash = u128::from_le_bytes(self.array("write")?);
             let [length] = self.array("write")?;
             let id = self.bytes(u64::from(length), "write")?;
@@ -210,12 +212,13 @@ impl<R: Read> Decoder<R> {
             let id = id.map_err(|source| SnapshotError::Invalid { what: "write id", source })?;
             let length = u32::from_le_bytes(self.array("write")?);
             let outcome: Box<[u8]> = self.bytes(u64::from(length), "outcome")?.into();
-            let is_in_order = last < Some(position) && Some(position) <= applied;
-            if !is_in_order || writes.get(&id).is_some() || decode_outcome(&outcome).is_err() {
+            let is_in_order = last < Some((owner, position.index)) && Some(position) <= applied;
+            if !is_in_order || writes.get(owner, &id).is_some() || decode_outcome(&outcome).is_err()
+            {
                 return Err(SnapshotError::Corrupt("a write with an id is not valid"));
             }
-            last = Some(position);
-            writes.insert(id, WriteRecord { position, command_hash, outcome });
+            last = Some((owner, position.index));
+            writes.insert(owner, id, WriteRecord { position, wall_unix_ms, command_hash, outcome });
         }
         Ok(writes)
     }
@@ -226,10 +229,12 @@ impl<R: Read> Decoder<R> {
         for _ in 0..self.u64("leases")? {
             let id = LeaseId::new(self.u64("lease")?).filter(|id| last < Some(*id));
             let (ttl_ms, granted) = (self.u64("lease")?, Index::new(self.u64("lease")?));
+            let owner = Owner(self.u64("lease")?);
             let [flag] = self.array("lease")?;
             let is_past = view.applied().is_some_and(|applied| granted <= applied.index);
             let id = id.filter(|_| is_past && flag <= 1).ok_or_else(invalid)?;
-            view.leases.grant(id, Lease { ttl_ms, granted, is_implicit: flag == 1, key_count: 0 });
+            view.leases
+                .grant(id, Lease { ttl_ms, granted, is_implicit: flag == 1, key_count: 0, owner });
             last = Some(id);
         }
         view.leases.is_consistent().then_some(()).ok_or_else(invalid)

@@ -11,12 +11,6 @@ images:
   - name: images.example.com/bitacora
     newName: images.example.com/bitacora
     digest: sha256:0000000000000000000000000000000000000000000000000000000000000000
-configMapGenerator:
-  - name: bitacora
-    behavior: merge
-    literals:
-      # Half of the memory limit below.
-      - BITACORA_STATE_MAX_BYTES=2147483648
 patches:
   - target:
       kind: StatefulSet

@@ -11,13 +11,14 @@ use std::time::Duration;
 
 use axum::http::Extensions;
 use bitacora_security::secret::KeyId;
+use bitacora_state::Owner;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_state::command::{Denied, Principal};
-use bitacora_types::{Key, LeaseId, Right, TokenId, TokenName};
+use bitacora_types::{Key, Right, TokenId, TokenName};
 
 use crate::api::App;
 use crate::api::common::error::ApiError;
-use crate::store::{ErrorCode, StoreError, Token};
+use crate::store::{ErrorCode, LeaseReport, StoreError, Token};
 
 /// If the data of a node is older than this, the node may have missed a token revocation.
 pub(crate) const DATA_MAX_AGE: Duration = Duration::from_secs(10);
@@ -31,8 +32,12 @@ pub(crate) enum Permission {
     Public,
     /// The right to read metrics.
     Metrics,
-    /// A valid token. The handler, or the store, checks the keys.
+    /// A valid token.
     Authenticated,
+    /// The right to read or write some key. The handler, or the store, checks which.
+    AnyKey,
+    /// The right to write some key. The handler, or the store, checks which.
+    WriteAnyKey,
     /// The right to read all keys.
     ReadAllKeys,
     /// All rights.
@@ -73,6 +78,14 @@ impl Access {
             (_, Permission::ReadAllKeys) => return self.check_keys(Right::Read, &KeyRange::all()),
             (Self::Token(_, token), _) if token.rights.admin => return Ok(()),
             (Self::Token(_, token), Permission::Metrics) if token.rights.metrics => return Ok(()),
+            (Self::Token(_, token), Permission::AnyKey | Permission::WriteAnyKey)
+                if !token.rights.write.is_empty()
+                    || permission == Permission::AnyKey && !token.rights.read.is_empty() =>
+            {
+                return Ok(());
+            }
+            (_, Permission::AnyKey) => "read or write",
+            (_, Permission::WriteAnyKey) => "write",
             (_, Permission::Metrics) => "metrics",
             (_, _) => "admin",
         };
@@ -116,15 +129,29 @@ impl Access {
         }
     }
 
-    /// Whether the client may renew or revoke a lease: it must have the right to write all its
-    /// keys.
-    pub(crate) fn check_lease(&self, app: &App, lease: LeaseId) -> Result<(), StoreError> {
-        match self {
-            Self::Token(_, token) if !app.store.may_revoke_lease(&token.rights, lease) => {
-                Err(StoreError::NotAllowed(Denied::LeaseKeys(lease)))
+    /// Waits until the token has expired or was revoked.
+    pub(crate) async fn wait_until_revoked(&self, app: &App) -> StoreError {
+        loop {
+            if let error @ StoreError::NotAllowed(_) = self.wait_until_invalid(app).await {
+                return error;
             }
-            _ => Ok(()),
         }
+    }
+
+    /// Checks that the client may see a lease: it is its owner, or may read all keys. Removes the
+    /// names of keys that it may not read.
+    pub(crate) fn authorize_lease(
+        &self,
+        mut lease: LeaseReport,
+    ) -> Result<LeaseReport, StoreError> {
+        let Self::Token(_, token) = self else { return Ok(lease) };
+        let may_read = |keys: &KeyRange| keys.is_allowed(Right::Read, &token.rights);
+        if lease.owner != Owner::from(&token.name) && !may_read(&KeyRange::all()) {
+            let keys = KeyRange::all();
+            return Err(StoreError::NotAllowed(Denied::Keys { right: Right::Read, keys }));
+        }
+        lease.keys.retain(|key| may_read(&key.into()));
+        Ok(lease)
     }
 
     /// The principal to record in the log.

@@ -9,6 +9,8 @@ use tokio::time::Instant;
 
 /// Rate limit for refusal events. Otherwise an unauthenticated client could fill the disk.
 const REFUSALS_PER_SECOND_MAX: u32 = 10;
+/// A client may invent a method of any length.
+const METHOD_MAX_CHARS: usize = 16;
 
 /// Counts the lines about refused requests in the current second.
 #[derive(Default)]
@@ -24,7 +26,8 @@ impl AuditLog {
         *window = Some((since, lines.saturating_add(1)));
         drop(window);
         if lines < REFUSALS_PER_SECOND_MAX {
-            tracing::warn!(event = "refused", %method, route, why, "a request was refused");
+            let method = format!("{:.METHOD_MAX_CHARS$}", method.as_str());
+            tracing::warn!(event = "refused", method, route, why, "a request was refused");
         }
     }
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use axum::http::{HeaderMap, Request, Uri, header};
-use bitacora_os::lock;
 use bitacora_security::certificates::CertificateAuthority;
 use bitacora_security::keyring::Keyring;
 use bitacora_security::secret::KeyId;
@@ -100,8 +99,8 @@ async fn catch_up(app: &App, deadline: Instant) -> Option<()> {
     // Every client can send wrong tokens. They must keep neither the leader busy nor others
     // waiting, so all requests that arrived before a query share its response.
     let arrived = Instant::now();
-    let _permit = timeout_at(deadline, app.limits.token_lookups.acquire()).await.ok()?;
-    if *lock(&app.limits.tokens_synced_at) > Some(arrived) {
+    let mut synced_at = timeout_at(deadline, app.caches.tokens_synced_at.lock()).await.ok()?;
+    if *synced_at > Some(arrived) {
         return Some(());
     }
     let (queried_at, (mut head, ())) = (Instant::now(), Request::new(()).into_parts());
@@ -113,6 +112,6 @@ async fn catch_up(app: &App, deadline: Instant) -> Option<()> {
     {
         app.store.wait_until_applied(forward::response_index(&response)?, deadline).await.ok()?;
     }
-    *lock(&app.limits.tokens_synced_at) = Some(queried_at);
+    *synced_at = Some(queried_at);
     Some(())
 }

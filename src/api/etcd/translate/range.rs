@@ -69,6 +69,14 @@ impl Selection<'_> {
         self.items.iter().map(size).sum()
     }
 
+    /// The response without its header and its keys, and the keys, which share their values with
+    /// the state.
+    pub(crate) fn detach(self) -> (RangeResponse, Vec<(Key, KeyEntry)>) {
+        let items = self.items.iter().map(|(key, entry)| ((*key).clone(), (*entry).clone()));
+        let items = items.collect();
+        (Self { items: Vec::new(), ..self }.response(), items)
+    }
+
     /// The response without its header.
     pub(crate) fn response(self) -> RangeResponse {
         let Self { items, keys_only, more, count } = self;

@@ -1,6 +1,6 @@
 //! Writes and transactions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::slice::Iter;
 
 use bitacora_state::command::txn::{
@@ -244,8 +244,9 @@ impl TxnRequest {
     }
 }
 
-/// The ranges of a transaction that were read at an old revision, with what was there.
-pub(crate) type HistoricalRanges = Vec<(RangeRequest, RangeResponse)>;
+/// The ranges of a transaction that were read at an old revision, with what was there, in the
+/// order of the request.
+pub(crate) type HistoricalRanges = VecDeque<(RangeRequest, RangeResponse)>;
 
 /// Whether a transaction changed a key.
 pub(crate) fn changed_any_key(txn_result: &TxnResult) -> bool {
@@ -323,8 +324,9 @@ impl RequestOp {
     ) -> Option<Response> {
         match &self.request {
             Some(RequestRange(range)) if range.revision_index().is_some() => {
-                let found = historical_ranges.iter().position(|(request, _)| request == range);
-                let found = found.map(|at| historical_ranges.swap_remove(at).1).unwrap_or_default();
+                // Those before it are in a branch that was not taken.
+                let mut rest = std::iter::from_fn(|| historical_ranges.pop_front());
+                let (_, found) = rest.find(|(request, _)| request == range).unwrap_or_default();
                 Some(ResponseRange(RangeResponse { header, ..found }))
             }
             Some(RequestRange(range)) => {

@@ -146,8 +146,7 @@ struct MemberActivity<'a> {
 /// `GET /v1/cluster/activity`: this node queries all members. It needs no leader.
 pub(crate) async fn cluster_activity(State(app): State<App>) -> Result<Response, ApiError> {
     let cache =
-        tokio::time::timeout(CACHE_LOCK_TIMEOUT, app.limits.activity_cache.clone().lock_owned())
-            .await;
+        tokio::time::timeout(CACHE_LOCK_TIMEOUT, app.caches.activity.clone().lock_owned()).await;
     let what = "too many clients wait for the activity of the members";
     let mut cache = cache.map_err(|_| StoreError::Overloaded { what })?;
     if let Some((_, text)) = cache.as_ref().filter(|(cached_at, _)| cached_at.elapsed() < CACHE_TTL)

@@ -15,6 +15,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderValue, Method, StatusCode, header, request::Parts};
 use axum::response::{IntoResponse, Response};
+use bitacora_admission::Class;
 use bitacora_types::Index;
 use bytes::Bytes;
 use futures_util::stream;
@@ -49,7 +50,9 @@ pub(crate) async fn backup(State(app): State<App>, head: Parts) -> Result<Respon
     let consistency = params.consistency()?;
     let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
     params.refuse_unknown(BACKUP_PARAMS)?;
-    let permit = app.limits.backups.clone().try_acquire_owned().map_err(|_| {
+    // Each backup may keep an old version of the state in memory.
+    let permit = app.admission.acquire_bulk_transfer(Class::LongLived, Instant::now()).await;
+    let permit = permit.map_err(|_| {
         let detail =
             "this node is already sending two backups; ask another node, or try again later";
         ApiError::new(ErrorCode::Overloaded, detail).with_retry_after(Duration::from_secs(5))

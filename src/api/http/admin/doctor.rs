@@ -35,6 +35,8 @@ const DOCTOR_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const DOCTOR_PARAMS: &[Param] = &[params::timeout("3s"), params::FORWARD];
 /// The reports describe this much of the past.
 const REPORT_WINDOW: Duration = Duration::from_secs(10);
+/// How long a shortage is reported.
+const SHORTAGE_WINDOW: Duration = Duration::from_mins(1);
 /// How long a leader waits for acknowledgements after the diagnosis has begun. With the time for
 /// the reports, a follower that forwarded the request still has some of [`DOCTOR_TIMEOUT`] left.
 const ACK_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -105,6 +107,11 @@ pub(super) fn local_report(app: &App) -> Report {
         disk_free_bytes: space.map(|space| space.free),
         disk_full: app.store.disk_space().level != SpaceLevel::Enough,
         state_full: app.store.is_state_full(),
+        shortage: app
+            .admission
+            .last_shortage()
+            .filter(|it| it.at.elapsed() < SHORTAGE_WINDOW)
+            .map(|it| format!("{} exceeds its share of the {}", it.tenant, it.resource)),
         snapshot: app.store.incoming_snapshot(),
         sync_usual_ms: syncs.map(|stats| ms(stats.median)),
         sync_worst_ms: syncs.map(|stats| ms(stats.max)),

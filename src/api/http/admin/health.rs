@@ -2,13 +2,17 @@
 
 use axum::extract::State;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, header};
+use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_os::process;
 use bitacora_telemetry::Metrics;
 
+use tokio::time::Instant;
+
 use crate::api::App;
+use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
+use crate::api::common::read;
 use crate::api::common::{params, readiness};
 
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -26,9 +30,8 @@ pub(crate) async fn readyz(State(app): State<App>, head: Parts) -> Result<&'stat
 }
 
 /// `GET /metrics`: Prometheus text, or OpenMetrics with exemplars if the client accepts it.
-pub(crate) async fn metrics(State(app): State<App>, headers: HeaderMap) -> Response {
-    app.metrics.api.proposals_pending.set(app.store.pending_writes() as u64);
-    app.metrics.api.proposals_pending_bytes.set(app.store.pending_bytes() as u64);
+pub(crate) async fn metrics(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
+    app.admission.update_metrics();
     // Updated for each scrape, so that two scrapes show exactly the CPU time between them.
     app.metrics.machine.cpu.set(process::cpu_time());
     if let Some(injector) = &app.fault_injector {
@@ -37,13 +40,14 @@ pub(crate) async fn metrics(State(app): State<App>, headers: HeaderMap) -> Respo
     let metrics = app.metrics.clone();
     // Rendering takes milliseconds, which is too long for the runtime's thread.
     let (media, render): (_, fn(&Metrics) -> String) =
-        if params::accepts(&headers, "application/openmetrics-text") {
+        if params::accepts(&head.headers, "application/openmetrics-text") {
             (OPEN_METRICS, Metrics::render_open_metrics)
         } else {
             (PROMETHEUS, Metrics::render)
         };
-    let rendered = app.tasks.spawn_blocking("metrics-render", move || render(&metrics)).await;
-    let rendered = rendered.unwrap_or_else(|_| render(&app.metrics));
+    let deadline = Instant::now() + app.config.limits.request_timeout;
+    let budget = request_budget(&head.extensions);
+    let rendered = read::run_blocking(&app, &budget, deadline, move |_| render(&metrics)).await?;
     let media = HeaderValue::from_static(media);
-    ([(header::CONTENT_TYPE, media)], rendered).into_response()
+    Ok(([(header::CONTENT_TYPE, media)], rendered).into_response())
 }

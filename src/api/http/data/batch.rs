@@ -133,13 +133,19 @@ fn precondition(
 /// Parses a JSON array of operations, or one operation per line.
 fn parse_operations(body: &Bytes) -> Result<Vec<Operation>, ApiError> {
     let is_array = body.trim_ascii_start().first() == Some(&b'[');
+    // Counted first, because an operation takes a hundred times the memory of its shortest text.
+    let check_count = |count| parse::check_change_count(count, "a batch", "operations");
     let ops: Vec<Operation> = if is_array {
+        let elements: Vec<IgnoredAny> =
+            serde_json::from_slice(body).map_err(|error| not_an_operation(&error))?;
+        check_count(elements.len())?;
         let documents: Vec<OperationJson<'_>> =
             serde_json::from_slice(body).map_err(|error| not_an_operation(&error))?;
         documents.into_iter().map(validate).collect::<Result<_, _>>()?
     } else {
         let lines = body.split(|byte| *byte == b'\n').zip(1_u64..);
         let lines = lines.filter(|(line, _)| !line.trim_ascii().is_empty());
+        check_count(lines.clone().count())?;
         let in_line = |(line, number)| {
             parse_operation(line)
                 .map_err(|error| error.with_body_location(&format!("line {number}")))
@@ -149,7 +155,6 @@ fn parse_operations(body: &Bytes) -> Result<Vec<Operation>, ApiError> {
     if ops.is_empty() {
         return Err(bad_json("the body contains no operation; send at least one"));
     }
-    parse::check_change_count(ops.len(), "a batch", "operations")?;
     let mut keys = BTreeSet::new();
     match ops.iter().find(|op| !keys.insert(&op.key)) {
         None => Ok(ops),

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use bitacora_admission::Class;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_telemetry::metrics::ReadResult;
 use bitacora_types::{Index, Key, Value};
@@ -20,6 +21,7 @@ use tokio::time::{Instant, timeout};
 use super::parse;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
+use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::{self, Item, item, to_json};
 use crate::api::common::forward::{self, Served};
@@ -88,7 +90,7 @@ pub(crate) const LIST_PARAMS: &[Param] = &[
 // Constants, because a name as text is parsed and copied each time.
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
-/// A page with more bytes of values than this is encoded on another thread.
+/// A page with more bytes of keys and values than this is encoded on another thread.
 const INLINE_MAX_BYTES: usize = 64 << 10;
 
 /// How fresh the response must be.
@@ -163,7 +165,7 @@ async fn value(app: &App, head: &Parts) -> Result<Response, ApiError> {
     let read = match options.at {
         None => app.store.get(&key, options.consistency),
         Some(at) => {
-            let page = page_at(app, KeyRange::from(&key), 1, at, options.deadline).await?;
+            let page = page_at(app, head, (KeyRange::from(&key), 1), at, options.deadline).await?;
             let read = ReadOutput { value: None, index: Some(at), staleness: None };
             ReadOutput { value: page.items.into_iter().next().map(|(_, entry)| entry), ..read }
         }
@@ -209,7 +211,8 @@ async fn long_poll(app: &App, head: &Parts, key: &Key) -> Result<Duration, ApiEr
             "must be at most 60s; repeat the request to wait longer",
         ));
     }
-    let (_permit, started) = (feed::acquire_permit(app)?, Instant::now());
+    request_budget(&head.extensions).with_class(Class::LongLived).admit()?;
+    let (_gauge, started) = (app.metrics.api.log_tails.increment_scoped(), Instant::now());
     let known = params::if_none_match_index(&head.headers);
     let (mut applied, stop) = (app.store.watch_applied(), app.tasks.stop_token());
     let is_new = |applied: Option<Index>| {
@@ -263,7 +266,7 @@ pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response
     let read = match at {
         None => app.store.list(&keys, limit, consistency),
         Some(at) => {
-            let value = page_at(&app, keys, limit, at, deadline).await?;
+            let value = page_at(&app, &head, (keys, limit), at, deadline).await?;
             ReadOutput { value, index: Some(at), staleness: None }
         }
     };
@@ -275,7 +278,7 @@ pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response
     let mut response = if is_unmodified {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        list_response(&app, read.clone(), &head.headers, keys_only).await?
+        list_response(&app, read.clone(), &head, keys_only, deadline).await?
     };
     // Weak, because the response also has the last applied index.
     let tag = revision.and_then(|revision| HeaderValue::try_from(format!("W/\"{revision}\"")).ok());
@@ -289,21 +292,25 @@ pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response
 async fn list_response(
     app: &App,
     read: Arc<ReadOutput<ListPage>>,
-    headers: &HeaderMap,
+    head: &Parts,
     keys_only: bool,
+    deadline: Instant,
 ) -> Result<Response, ApiError> {
-    let ndjson = params::accepts(headers, "application/x-ndjson");
-    let lengths = read.value.items.iter().map(|(_, entry)| entry.value().as_bytes().len());
+    let ndjson = params::accepts(&head.headers, "application/x-ndjson");
+    let lengths =
+        read.value.items.iter().map(|(key, it)| key.as_bytes().len() + it.value().as_bytes().len());
     let bytes: usize = lengths.sum();
     let next = read.value.next.as_ref().map(fields::page_cursor);
     let encode = move || {
         if ndjson { encode_ndjson(&read, keys_only) } else { encode_json(&read, keys_only) }
     };
     let text = if bytes > INLINE_MAX_BYTES {
-        let result = app.tasks.spawn_blocking("list-encode", encode).await;
-        result.map_err(|failure| ApiError::new(ErrorCode::Internal, failure.to_string()))?
+        let budget = request_budget(&head.extensions);
+        // Writes may replace the values of the page while it waits.
+        let _permit = budget.acquire(bytes)?;
+        read::encode_blocking(app, &budget, deadline, move |_| encode()).await?
     } else {
-        encode()
+        encode().into()
     };
     let media = if ndjson { "application/x-ndjson" } else { "application/json" };
     let mut response = text.into_response();
@@ -406,10 +413,11 @@ async fn wait_for_index(
 /// Some keys of a range, as they were after the entry `at`.
 pub(super) async fn page_at(
     app: &App,
-    keys: KeyRange,
-    limit: usize,
+    head: &Parts,
+    (keys, limit): (KeyRange, usize),
     at: Index,
     deadline: Instant,
 ) -> Result<ListPage, StoreError> {
-    read::run_blocking(app, deadline, move |store| store.list_at(&keys, limit, at)).await?
+    let budget = request_budget(&head.extensions);
+    read::run_blocking(app, &budget, deadline, move |store| store.list_at(&keys, limit, at)).await?
 }

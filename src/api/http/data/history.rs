@@ -11,6 +11,7 @@ use super::get;
 use super::watch::Change;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
+use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::to_json;
 use crate::api::common::forward::Served;
@@ -73,7 +74,8 @@ pub(crate) async fn history(State(app): State<App>, head: Parts) -> Result<Respo
             complete_from: history.complete_from.get(),
         })
     };
-    Ok(receipt::json_response(read::run_blocking(&app, options.deadline, read).await?))
+    let budget = request_budget(&head.extensions);
+    Ok(receipt::json_response(read::encode_blocking(&app, &budget, options.deadline, read).await?))
 }
 
 fn entry(change: &KeyChange) -> HistoryEntry {

@@ -92,6 +92,7 @@ async fn write(
     build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
 ) -> Response {
     let id = params::path_suffix(request.uri(), LEASES_PREFIX).parse().ok();
+    let principal = Access::from_extensions(app, request.extensions()).principal();
     let done = match put::perform_write(app, WriteEndpoint::default(), request, build).await {
         Ok(Served::Local(receipt)) => receipt,
         Ok(Served::Forwarded(response)) => return response,
@@ -102,7 +103,10 @@ async fn write(
         // The first response was lost, and the lease may have expired since then.
         (Some(TxnOpResult::Granted { lease }), _)
             if done.is_duplicate
-                && matches!(app.store.keep_alive(*lease), Err(StoreError::NoSuchLease(_))) =>
+                && matches!(
+                    app.store.keep_alive(principal.as_ref(), *lease),
+                    Err(StoreError::NoSuchLease(_))
+                ) =>
         {
             *lease
         }
@@ -123,23 +127,19 @@ fn parse_lease_id(head: &Parts) -> Result<LeaseId, ApiError> {
 /// `POST /v1/leases/{id}/keepalive`.
 pub(crate) async fn keep_alive(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let id = parse_lease_id(&head)?;
-    let access = Access::from_extensions(&app, &head.extensions);
-    let keep_alive = |()| {
-        access.check_lease(&app, id)?;
-        app.store.keep_alive(id).map(|it| to_lease_json(&it))
-    };
+    let principal = Access::from_extensions(&app, &head.extensions).principal();
+    let keep_alive = |()| app.store.keep_alive(principal.as_ref(), id).map(|it| to_lease_json(&it));
     serve_on_leader(&app, &head, LEADER_READ_PARAMS, |_| Ok(()), keep_alive).await
 }
 
 /// `GET /v1/leases/{id}`.
 pub(crate) async fn get(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let id = parse_lease_id(&head)?;
+    let access = Access::from_extensions(&app, &head.extensions);
     let find = |()| {
         let found = app.store.leases(Some(id), 1, LISTED_KEYS_MAX)?.into_iter().next();
-        found
-            .filter(|found| found.id == id)
-            .map(|it| to_lease_json(&it))
-            .ok_or(StoreError::NoSuchLease(id))
+        let found = found.filter(|found| found.id == id).ok_or(StoreError::NoSuchLease(id))?;
+        Ok(to_lease_json(&access.authorize_lease(found)?))
     };
     serve_on_leader(&app, &head, LEADER_READ_PARAMS, |_| Ok(()), find).await
 }

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use axum::extract::{Request, State};
 use axum::http::{Method, Uri, request::Parts};
 use axum::response::Response;
+use bitacora_admission::{Class, Permit};
 use bitacora_state::command::LOCK_VALUE_MAX_BYTES;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_tasks::{OnError, StopToken};
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use schemars::JsonSchema;
 use serde::Serialize;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
@@ -21,6 +22,7 @@ use super::leases;
 use super::put::content_type;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
+use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::{Item, item, to_json};
 use crate::api::common::forward::{self, Served};
@@ -101,11 +103,7 @@ pub(crate) async fn acquire(
     if lease.is_some() && ttl_ms.is_some() && !head.headers.contains_key(FORWARDED_BY) {
         return Err(params::bad_parameter("ttl", "use lease or ttl, not both"));
     }
-    let body = body::read(incoming, &head, &app, deadline).await?;
-    if body.len() > LOCK_VALUE_MAX_BYTES {
-        let detail = format!("the body of a lock may have at most {LOCK_VALUE_MAX_BYTES} bytes");
-        return Err(ApiError::new(ErrorCode::ValueTooLarge, detail));
-    }
+    let body = check_value(body::read(incoming, &head, &app, deadline).await?)?;
     let ttl_ms = ttl_ms.or(lease.is_none().then_some(TTL_DEFAULT_MS));
     let lock_request = LockRequest {
         name,
@@ -113,9 +111,12 @@ pub(crate) async fn acquire(
         lease: lease.unwrap_or_else(|| app.store.new_lease_id()),
         ttl_ms,
         slots: usize::try_from(slots).unwrap_or(usize::MAX),
+        principal: access.principal(),
     };
-    let permit = acquire_waiter_permit(&app)?;
+    let budget = request_budget(&head.extensions);
+    let permit = acquire_waiter_permit(&budget, body.len())?;
     let options = WriteOptions {
+        budget,
         principal: access.principal(),
         acks: None,
         trace: trace_context(&head),
@@ -125,7 +126,7 @@ pub(crate) async fn acquire(
     let with_lease = lease.is_none() && may_forward;
     let uri = if with_lease { uri_with_lease(&lock_request) } else { head.uri.clone() };
     let routed = forward::Request::new(&head, body, deadline, may_forward);
-    let routed = forward::Request { uri: &uri, is_idempotent: true, ..routed };
+    let routed = forward::Request { uri: &uri, is_idempotent: true, is_lock_wait: true, ..routed };
     // A client that disconnects or does not get the lock leaves the queue, unless it has a lease of
     // its own. The leader leaves this to the node that has chosen the lease: a late copy of the
     // request must not release a lock that the client has acquired since.
@@ -153,6 +154,14 @@ pub(crate) async fn acquire(
         cleanup.disarm();
     }
     Ok(response)
+}
+
+fn check_value(body: Bytes) -> Result<Bytes, ApiError> {
+    if body.len() > LOCK_VALUE_MAX_BYTES {
+        let detail = format!("the body of a lock may have at most {LOCK_VALUE_MAX_BYTES} bytes");
+        return Err(ApiError::new(ErrorCode::ValueTooLarge, detail));
+    }
+    Ok(body)
 }
 
 /// Waits until a request for a lock must end because this node stops. If the node led, it has
@@ -188,7 +197,7 @@ async fn dequeue(
     app: App,
     lease: LeaseId,
     client: Parts,
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
 ) -> Result<(), Infallible> {
     let head =
         forward::internal_request_head(Method::DELETE, &format!("{LEASES_PREFIX}{lease}"), &client);
@@ -196,9 +205,11 @@ async fn dequeue(
     let timeout = if is_stopping { SHUTDOWN_GRACE } else { app.config.limits.request_timeout };
     let deadline = Instant::now() + timeout;
     let principal = Access::from_extensions(&app, &head.extensions).principal();
-    let options = WriteOptions { principal, acks: None, trace: None, deadline };
+    let budget = request_budget(&head.extensions).with_class(Class::Critical);
+    let options =
+        WriteOptions { budget: budget.clone(), principal, acks: None, trace: None, deadline };
     let routed = forward::Request::new(&head, Bytes::new(), deadline, true);
-    let routed = forward::Request { is_idempotent: true, ..routed };
+    let routed = forward::Request { is_idempotent: true, budget, ..routed };
     let _ = forward::serve_or_forward(&app, &routed, || {
         app.store.revoke_waiter_lease(lease, options.clone())
     })

@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::http::HeaderValue;
 use axum::response::Response;
+use bitacora_admission::Budget;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_types::Index;
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use http_body::Frame;
 use super::log_entry::LogEntryJson;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
+use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, Framing};
 use crate::api::common::fields::to_json;
@@ -27,6 +29,8 @@ const FOLLOW_PAGE_LEN: usize = 256;
 /// A page with `prefix=` ends after this many bytes, or after reading this many entries.
 const PAGE_MAX_BYTES: usize = 256 << 10;
 const SCANNED_ENTRIES_MAX: usize = 50_000;
+/// Memory of entries while they are read and decoded. A single large entry takes more.
+const READ_BYTES: usize = 1 << 20;
 /// Header of a page: the index at which the next page begins.
 const NEXT_INDEX: &str = "bitacora-next-index";
 /// Parameters of `GET /v1/log`.
@@ -58,21 +62,18 @@ pub(crate) async fn log(State(app): State<App>, request: Request) -> Result<Resp
     let access = Access::from_extensions(&app, request.extensions());
     let framing = Framing::from_accept(request.headers());
     let from = feed::resume_index(request.headers())?.or(from);
-    let permit = if follow { Some(feed::acquire_permit(&app)?) } else { None };
+    let budget = request_budget(request.extensions());
     let staleness = app.store.staleness();
     let name = format!("log {keys:?} {framing:?}");
-    let entries = LogFeed { store: app.store.clone(), name, keys, framing };
+    let entries = LogFeed { store: app.store.clone(), budget: budget.clone(), name, keys, framing };
     let (first, next) = entries.page(from, if follow { FOLLOW_PAGE_LEN } else { limit }).await?;
-    let mut response = match permit {
-        None => {
-            let mut page = feed::with_headers(first.into(), framing.content_type());
-            page.headers_mut().insert(NEXT_INDEX, next.get().into());
-            page
-        }
-        Some(permit) => {
-            let limits = (max_staleness, access);
-            feed::stream_response(&app, permit, entries, (feed::single_chunk(first), next), limits)
-        }
+    let mut response = if follow {
+        let limits = (max_staleness, access);
+        feed::stream_response(&app, budget, entries, (feed::single_chunk(first), next), limits)
+    } else {
+        let mut page = feed::with_headers(first.into(), framing.content_type());
+        page.headers_mut().insert(NEXT_INDEX, next.get().into());
+        page
     };
     read::set_staleness_header(response.headers_mut(), staleness);
     Ok(response)
@@ -80,6 +81,7 @@ pub(crate) async fn log(State(app): State<App>, request: Request) -> Result<Resp
 
 struct LogFeed {
     store: Store,
+    budget: Budget,
     name: String,
     /// Only entries that write one of these keys.
     keys: Option<KeyRange>,
@@ -93,6 +95,8 @@ impl LogFeed {
         mut from: Option<Index>,
         limit: usize,
     ) -> Result<(String, Index), StoreError> {
+        self.budget.wait_for_memory().await;
+        let _permit = self.budget.overdraw(READ_BYTES);
         let Some(keys) = &self.keys else {
             let LogPage { entries, next } = self.store.read_log(from, limit as u64).await?;
             return Ok((encode_entries(&entries, self.framing), next));

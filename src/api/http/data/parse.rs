@@ -6,6 +6,8 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bitacora_types::{Key, Value};
+use serde::de::{MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use crate::api::common::error::ApiError;
@@ -15,7 +17,7 @@ use crate::store::ErrorCode;
 
 /// Maximum keys that a request sets or deletes in one entry of the log. While the entry is applied,
 /// other requests wait.
-const OPERATIONS_MAX: usize = 4096;
+pub(super) const OPERATIONS_MAX: usize = 4096;
 
 /// Refuses a request that changes too many keys in one entry of the log. `what` is the body, such
 /// as "a batch", and `parts` the name of its parts.
@@ -84,6 +86,45 @@ fn decode(name: &str, text: &str) -> Result<Vec<u8>, ApiError> {
 
 fn bad_json(detail: impl Into<String>) -> ApiError {
     ApiError::new(ErrorCode::BadJson, detail)
+}
+
+/// Any JSON value, with its numbers and its nesting checked. Unlike `serde_json::Value`, it takes
+/// no memory; unlike `IgnoredAny`, it is checked.
+pub(super) struct ValidJson;
+
+impl<'de> Deserialize<'de> for ValidJson {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        input.deserialize_any(Self)
+    }
+}
+
+macro_rules! accept {
+    ($($method:ident($($type:ty)?))+) => {$(
+        fn $method<E>(self $(, _: $type)?) -> Result<Self, E> {
+            Ok(self)
+        }
+    )+};
+}
+
+impl<'de> Visitor<'de> for ValidJson {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("JSON")
+    }
+
+    accept!(visit_unit() visit_bool(bool) visit_i64(i64) visit_u64(u64));
+    accept!(visit_f64(f64) visit_str(&str));
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Self, A::Error> {
+        while elements.next_element::<Self>()?.is_some() {}
+        Ok(self)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Self, A::Error> {
+        while fields.next_entry::<Self, Self>()?.is_some() {}
+        Ok(self)
+    }
 }
 
 /// The text of a JSON string; any other value as compact JSON.

@@ -13,7 +13,6 @@ use bitacora_types::{Key, ValidationError, Value};
 use bytes::Bytes;
 use serde::de::MapAccess;
 use serde::{Deserialize, Deserializer};
-use serde_json::Value as Json;
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
@@ -157,8 +156,8 @@ pub(crate) fn parse_pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
             format!("the body is not JSON ({error}); send an object like {{\"key\":\"value\"}}");
         ApiError::new(ErrorCode::BadJson, detail)
     };
-    let fields = match serde_json::from_slice(body) {
-        Ok(OrderedJsonObject(fields)) => fields,
+    let (fields, omitted) = match serde_json::from_slice(body) {
+        Ok(OrderedJsonObject(fields, omitted)) => (fields, omitted),
         Err(error) if error.is_data() => {
             let detail = "the body is JSON, but not an object; send an object like \
                           {\"key\":\"value\"}, in which each field becomes a key";
@@ -171,10 +170,10 @@ pub(crate) fn parse_pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
             "the JSON object is empty, so there is nothing to write; send at least one field";
         return Err(ApiError::new(ErrorCode::NotAnObject, detail));
     }
-    parse::check_change_count(fields.len(), "an object", "fields")?;
+    parse::check_change_count(fields.len() + omitted, "an object", "fields")?;
     let pair = |(name, value): (String, &RawValue)| {
         // Checks numbers and nesting, which a raw value does not.
-        serde_json::from_str::<Json>(value.get()).map_err(not_json)?;
+        serde_json::from_str::<parse::ValidJson>(value.get()).map_err(not_json)?;
         let text = json_to_text(value).map_err(not_json)?;
         Ok((Key::new(name)?, Value::new(text.as_bytes())?))
     };
@@ -182,8 +181,9 @@ pub(crate) fn parse_pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
 }
 
 /// A JSON object: its fields in their order, with their values as the client wrote them. If a name
-/// appears again, its last value takes the place of the first one.
-struct OrderedJsonObject<'a>(Vec<(String, &'a RawValue)>);
+/// appears again, its last value takes the place of the first one. Fields beyond the limit of a
+/// write are only counted.
+struct OrderedJsonObject<'a>(Vec<(String, &'a RawValue)>, usize);
 
 impl<'a> Deserialize<'a> for OrderedJsonObject<'a> {
     fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
@@ -202,7 +202,12 @@ impl<'a> Deserialize<'a> for OrderedJsonObject<'a> {
             ) -> Result<OrderedJsonObject<'a>, A::Error> {
                 let mut fields: Vec<(String, &'a RawValue)> = Vec::new();
                 let mut positions: BTreeMap<String, usize> = BTreeMap::new();
+                let mut omitted = 0;
                 while let Some((name, value)) = map.next_entry::<String, &'a RawValue>()? {
+                    if fields.len() > parse::OPERATIONS_MAX {
+                        omitted += 1;
+                        continue;
+                    }
                     let next = fields.len();
                     let position = *positions.entry(name.clone()).or_insert(next);
                     match fields.get_mut(position) {
@@ -210,7 +215,7 @@ impl<'a> Deserialize<'a> for OrderedJsonObject<'a> {
                         None => fields.push((name, value)),
                     }
                 }
-                Ok(OrderedJsonObject(fields))
+                Ok(OrderedJsonObject(fields, omitted))
             }
         }
 

@@ -13,7 +13,7 @@ use bitacora_state::command::txn::{
 };
 use bitacora_types::{Index, Key, LeaseId, parse_duration};
 use bytes::Bytes;
-use serde::de::Error as _;
+use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
@@ -78,15 +78,15 @@ pub(crate) async fn increment(State(app): State<App>, request: Request) -> Respo
 }
 
 /// A transaction as JSON. Its parts are parsed one by one, after they were counted.
-#[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-struct TxnJson<'a> {
-    #[serde(borrow, rename = "if")]
-    conditions: Vec<&'a RawValue>,
-    #[serde(borrow)]
-    then: Vec<&'a RawValue>,
-    #[serde(borrow, rename = "else")]
-    otherwise: Vec<&'a RawValue>,
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TxnJson<Element> {
+    #[serde(default = "Vec::new", rename = "if")]
+    conditions: Vec<Element>,
+    #[serde(default = "Vec::new")]
+    then: Vec<Element>,
+    #[serde(default = "Vec::new", rename = "else")]
+    otherwise: Vec<Element>,
 }
 
 /// The keys of a condition or an operation: one key, or a range.
@@ -223,7 +223,7 @@ fn parse_nested(json: &[u8], depth: u32, elements_left: &mut usize) -> Result<Tx
     if json.trim_ascii_start().first() != Some(&b'{') {
         return Err(not_a_txn(&"it is not a JSON object"));
     }
-    let TxnJson { conditions, then, otherwise } =
+    let TxnJson::<IgnoredAny> { conditions, then, otherwise } =
         serde_json::from_slice(json).map_err(|error| not_a_txn(&error))?;
     let parts = [conditions.len(), then.len(), otherwise.len()].into_iter().sum();
     let Some(left) = elements_left.checked_sub(parts) else {
@@ -232,6 +232,8 @@ fn parse_nested(json: &[u8], depth: u32, elements_left: &mut usize) -> Result<Tx
         return Err(ApiError::new(ErrorCode::BodyTooLarge, detail));
     };
     *elements_left = left;
+    let TxnJson::<&RawValue> { conditions, then, otherwise } =
+        serde_json::from_slice(json).map_err(|error| not_a_txn(&error))?;
     let conditions = parse_each("if", &conditions, parse_condition)?;
     let mut parse_op = |document| parse_op(document, depth, elements_left);
     let (then, otherwise) =

@@ -8,6 +8,7 @@ use std::vec;
 use axum::extract::{Request, State};
 use axum::http::HeaderValue;
 use axum::response::Response;
+use bitacora_admission::Budget;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_types::{Index, whole_ms};
 use bytes::Bytes;
@@ -15,21 +16,19 @@ use http_body::Frame;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_with::skip_serializing_none;
-use tokio::time::Instant;
 
 use crate::api::App;
 use crate::api::common::auth::access::Access;
+use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, Framing};
 use crate::api::common::fields::{EntryFields, Item, KeyFields, item, to_json};
 use crate::api::common::params::{self, Param, ParamKind, Params};
 use crate::api::common::read;
-use crate::store::{KeyChange, ListPage, StoreError};
+use crate::store::{KeyChange, StoreError};
 
 /// Keys in one line of the current state.
 const STATE_LINE_KEYS: usize = 1000;
-/// A client must read the current state within this time, because the node keeps it in memory.
-const INITIAL_STATE_TIMEOUT: Duration = Duration::from_mins(10);
 /// A chunk ends after this many bytes.
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -108,36 +107,35 @@ pub(crate) async fn watch(State(app): State<App>, request: Request) -> Result<Re
     // A browser reconnects with the same URL, and sends its last event id.
     let from = feed::resume_index(request.headers())?.or(from);
     let framing = Framing::from_accept(request.headers());
-    let (permit, staleness) = (feed::acquire_permit(&app)?, app.store.staleness());
+    let (budget, staleness) = (request_budget(request.extensions()), app.store.staleness());
     let name = format!("{keys:?} {with_prev} {framing:?}");
-    let (next, state) = match from {
-        Some(from) => (from, None),
-        None if with_state => {
-            let (next, pages) = app.store.pages(keys.clone(), STATE_LINE_KEYS);
-            let initial: InitialState = (Box::new(pages), Instant::now() + INITIAL_STATE_TIMEOUT);
-            (next, Some(initial))
-        }
-        None => (app.store.next_index(), None),
+    let next = from.unwrap_or_else(|| app.store.next_index());
+    let state = (with_state && from.is_none()).then(|| keys.clone());
+    let mut feed = WatchFeed {
+        app: app.clone(),
+        budget: budget.clone(),
+        name,
+        keys,
+        with_prev,
+        framing,
+        state,
     };
-    let mut feed = WatchFeed { app: app.clone(), name, keys, with_prev, framing, state };
     let first = if from.is_some() { feed.read(next).await? } else { (feed::no_chunks(), next) };
-    let mut response = feed::stream_response(&app, permit, feed, first, (max_staleness, access));
+    let mut response = feed::stream_response(&app, budget, feed, first, (max_staleness, access));
     read::set_staleness_header(response.headers_mut(), staleness);
     Ok(response)
 }
 
 struct WatchFeed {
     app: App,
+    budget: Budget,
     name: String,
     keys: KeyRange,
     with_prev: bool,
     framing: Framing,
-    /// The pages of the first state that were not sent yet.
-    state: Option<InitialState>,
+    /// The keys of the first state that were not sent yet.
+    state: Option<KeyRange>,
 }
-
-/// Pages, and when the client must have read them.
-type InitialState = (Box<dyn Iterator<Item = ListPage> + Send + Sync>, Instant);
 
 impl Feed for WatchFeed {
     fn content_type(&self) -> HeaderValue {
@@ -157,25 +155,23 @@ impl Feed for WatchFeed {
     }
 
     async fn read(&mut self, next: Index) -> Result<(Chunks, Index), StoreError> {
-        if let Some((pages, deadline)) = &mut self.state {
-            if Instant::now() > *deadline {
-                let why = "the client reads the current keys too slowly".to_owned();
-                return Err(StoreError::ReadTimeout { reason: why });
-            }
-            let Some(page) = pages.next() else {
-                self.state = None;
-                return Ok((feed::no_chunks(), next));
-            };
+        if let Some(keys) = self.state.take() {
+            // From the history: a view would keep all old values for as long as the client reads.
+            let at = next.previous().unwrap_or_default();
+            let page = self.app.store.list_at(&keys, STATE_LINE_KEYS, at)?;
+            self.state =
+                page.next.as_ref().map(|next| keys.intersect(next.as_bytes().to_vec(), None));
             let items = page.items.iter().map(|(key, entry)| item(key, entry, false));
             let state = WatchLine::State { state: items.collect() };
             return Ok((feed::single_chunk(self.framing.event_frame("state", None, &state)), next));
         }
         let (mut changes, next) = self.app.store.changes(next, &self.keys)?;
         changes.sort_by(|one, other| (one.index, &one.key).cmp(&(other.index, &other.key)));
+        let hold = feed::hold_changes(&self.budget, &changes);
         let (with_prev, framing) = (self.with_prev, self.framing);
         let lines =
             Lines { changes: changes.into_iter().peekable(), with_prev, framing, is_open: false };
-        Ok((Box::new(lines), next))
+        Ok((hold(Box::new(lines)), next))
     }
 
     fn bookmark(&self, upto: Option<Index>, age: Option<Duration>) -> Option<Bytes> {

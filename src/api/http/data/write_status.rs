@@ -4,6 +4,7 @@
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
+use bitacora_state::Owner;
 use bitacora_state::command::txn::TxnOpResult;
 use bitacora_state::command::{Command, Outcome};
 use bitacora_types::{Index, Position, WriteId};
@@ -16,6 +17,7 @@ use super::get;
 use super::put::{self, WriteEndpoint};
 use crate::api::App;
 use crate::api::common::auth::access::{Access, Permission};
+use crate::api::common::budget::request_budget;
 use crate::api::common::error::{ApiError, InlineError};
 use crate::api::common::fields::to_json;
 use crate::api::common::forward::Served;
@@ -64,6 +66,7 @@ pub(crate) struct Durability {
 pub(crate) async fn get_status(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let id: WriteId = params::path_suffix(&head.uri, WRITES_PREFIX).parse()?;
     let access = Access::from_extensions(&app, &head.extensions);
+    let owner = Owner::from(access.principal().as_ref());
     let (params, options) = get::ReadOptions::parse(&app, &head)?;
     params.refuse_unknown(STATUS_PARAMS)?;
     if let Served::Forwarded(response) = get::wait_or_forward_read(&app, &head, options).await? {
@@ -72,18 +75,21 @@ pub(crate) async fn get_status(State(app): State<App>, head: Parts) -> Result<Re
     if options.at.is_some() {
         return Err(params::bad_parameter("at", "not possible for a write"));
     }
-    if let Some((position, outcome)) = app.store.find_write(&id) {
+    if let Some((position, outcome)) = app.store.find_write(owner, &id) {
         return Ok(respond(&app, &access, position, outcome));
     }
-    let is_pending = app.store.is_write_in_flight(&id).await;
-    match app.store.find_write(&id) {
+    let permit = request_budget(&head.extensions).acquire_scan(options.deadline).await?;
+    let is_pending = app.store.is_write_in_flight(owner, &id).await;
+    drop(permit);
+    match app.store.find_write(owner, &id) {
         // The write was applied while this node looked for it in the log.
         Some((position, outcome)) => Ok(respond(&app, &access, position, outcome)),
         None if is_pending => Ok(receipt::json_response(to_json(&WriteStatus::default()))),
         None => {
             let detail = format!(
-                "no write with this Idempotency-Key was applied; it may still reach the leader. \
-                 POST {WRITES_PREFIX}{id}/cancel makes sure that it never happens"
+                "no write with this Idempotency-Key was applied for a token of this name; it may \
+                 still reach the leader. POST {WRITES_PREFIX}{id}/cancel makes sure that it never \
+                 happens"
             );
             Err(ApiError::new(ErrorCode::WriteNotFound, detail))
         }
@@ -106,7 +112,7 @@ pub(crate) async fn cancel(State(app): State<App>, request: Request) -> Response
 }
 
 fn respond(app: &App, access: &Access, position: Position, mut outcome: Outcome) -> Response {
-    // Another client may have sent the write, and the results of a transaction have values.
+    // The results of a transaction have values, and a new token of this name may have fewer rights.
     if let (Outcome::Txn(done), Err(_)) = (&mut outcome, access.check(Permission::ReadAllKeys)) {
         done.results = vec![TxnOpResult::Evicted];
     }

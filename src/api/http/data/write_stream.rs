@@ -20,6 +20,7 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderName, HeaderValue, Method, StatusCode, Version, header, request::Parts};
 use axum::response::{IntoResponse, Response};
+use bitacora_admission::{Exhausted, Permit};
 use bitacora_state::command::Operation;
 use bitacora_tasks::StopToken;
 use bitacora_telemetry::metrics::{WriteOp, WriteResult};
@@ -30,26 +31,27 @@ use http_body_util::{BodyExt, Collected};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value as Json;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use super::batch::parse_operation;
 use crate::api::App;
-use crate::api::common::app::STREAMS_MAX;
 use crate::api::common::auth::access::Access;
 use crate::api::common::body;
+use crate::api::common::budget::request_budget;
 use crate::api::common::error::{ApiError, Extensions, InlineError};
 use crate::api::common::fields::to_json;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::names::FORWARDED_BY;
 use crate::api::common::params::{self, Param, ParamKind, Params};
 use crate::api::common::write::result_label;
-use crate::store::{AdmissionPermit, ErrorCode, StoreError, WriteOutcome};
+use crate::store::{ErrorCode, StoreError, WriteOptions, WriteOutcome};
 
 /// Maximum lines in a group.
 const GROUP_LINES_MAX: usize = 1024;
 /// Maximum bytes that are read while earlier lines are not decided.
 const READ_AHEAD_MAX_BYTES: usize = 256 << 10;
+/// Memory of an operation in all its copies, without its key and value.
+const OPERATION_BYTES: usize = 256;
 /// Header of the leader's response to a forwarded group: the stream ends after this response.
 const STREAM_ENDS_HEADER: HeaderName = HeaderName::from_static("bitacora-stream-ends");
 
@@ -112,12 +114,6 @@ async fn open_stream(app: App, request: Request) -> Result<Response, ApiError> {
         let here = forward::Request::new(&head, Bytes::new(), deadline, may_forward);
         forward::forward_unless_leader(&app, &here).await?;
     }
-    let permit = app.limits.streams.clone().try_acquire_owned().map_err(|_| {
-        let detail = format!(
-            "all streams of this node are in use (at most {STREAMS_MAX}); use another node"
-        );
-        ApiError::new(ErrorCode::Overloaded, detail).with_retry_after(Duration::from_secs(1))
-    })?;
     let line_max_bytes = usize::try_from(app.config.limits.body_max_bytes).unwrap_or(usize::MAX);
     let reader = LineReader {
         body,
@@ -125,11 +121,11 @@ async fn open_stream(app: App, request: Request) -> Result<Response, ApiError> {
         searched: 0,
         end_of_input: None,
         line_max_bytes,
+        permit: request_budget(&head.extensions).acquire(0)?,
     };
     let stop = app.tasks.stop_token();
     let client = forward::internal_request_head(Method::POST, "", &head);
-    let write_stream =
-        WriteStream { app, client, reader, next: first, timeout, stop, _permit: permit };
+    let write_stream = WriteStream { app, client, reader, next: first, timeout, stop };
     let responses = stream::unfold(Some(write_stream), |write_stream| async move {
         let (responses, write_stream) = Box::pin(write_stream?.next_responses()).await?;
         Some((Ok::<_, Infallible>(responses), write_stream))
@@ -151,6 +147,8 @@ enum EndOfInput {
     Disconnected,
     /// A line is longer than `line_max_bytes`.
     TooLong,
+    /// There is no memory for more input.
+    Exhausted(Exhausted),
 }
 
 /// Splits the body of the request into lines.
@@ -161,6 +159,8 @@ struct LineReader {
     searched: usize,
     end_of_input: Option<EndOfInput>,
     line_max_bytes: usize,
+    /// For the buffer, and the groups that are split off from it.
+    permit: Permit,
 }
 
 impl LineReader {
@@ -170,8 +170,12 @@ impl LineReader {
             None => self.end_of_input = Some(EndOfInput::Complete),
             Some(Err(_)) => self.end_of_input = Some(EndOfInput::Disconnected),
             Some(Ok(frame)) => {
-                if let Ok(data) = frame.into_data() {
-                    self.buffer.extend_from_slice(&data);
+                let data = frame.into_data().unwrap_or_default();
+                // The buffer keeps its capacity.
+                let needed = body::charged_bytes(self.buffer.len() + data.len());
+                match self.permit.resize(needed.max(self.permit.bytes())) {
+                    Ok(()) => self.buffer.extend_from_slice(&data),
+                    Err(exhausted) => self.end_of_input = Some(EndOfInput::Exhausted(exhausted)),
                 }
             }
         }
@@ -223,7 +227,6 @@ struct WriteStream {
     next: u64,
     timeout: Duration,
     stop: StopToken,
-    _permit: OwnedSemaphorePermit,
 }
 
 impl WriteStream {
@@ -253,15 +256,18 @@ impl WriteStream {
         if self.stop.is_requested() && self.reader.end_of_input.is_none() {
             return Err(shutdown_error());
         }
-        // Both branches are cancel-safe. Lines come first: a client that has sent everything gets
+        let access = Access::from_extensions(&self.app, &self.client.extensions);
+        // All branches are cancel-safe. Lines come first: a client that has sent everything gets
         // no error because of the shutdown.
         let lines = tokio::select! {
             biased;
             lines = self.reader.next_group() => lines,
             () = self.stop.wait_until_requested() => return Err(shutdown_error()),
+            error = access.wait_until_revoked(&self.app) => return Err(Some(error.into())),
         };
         lines.map_err(|end| match end {
             EndOfInput::Complete | EndOfInput::Disconnected => None,
+            EndOfInput::Exhausted(exhausted) => Some(exhausted.into()),
             EndOfInput::TooLong => {
                 let max = self.reader.line_max_bytes;
                 let detail = format!(
@@ -340,35 +346,29 @@ impl LineGroup<'_> {
     async fn try_process(&self) -> Result<ResponseLines, GroupError> {
         Access::from_extensions(self.app, &self.head.extensions).revalidate(self.app)?;
         let request = forward::Request::new(self.head, self.lines.clone(), self.deadline, true);
-        let request = forward::Request { is_stream_batch: true, ..request };
         match forward::serve_or_forward(self.app, &request, || self.process_locally()).await? {
             Served::Local(responses) => Ok(responses),
             Served::Forwarded(response) => ResponseLines::from_leader_response(response).await,
         }
     }
 
-    /// Waits for permission to write: a stream is slowed down, not refused. Only the node that
-    /// writes does this. If forwarding nodes held permits too, two nodes could wait for each other
-    /// forever.
-    async fn admit(&self) -> Result<AdmissionPermit<'_>, StoreError> {
-        let count = usize::try_from(count(&self.lines)).unwrap_or(usize::MAX);
-        self.app.store.admit_stream(count, self.lines.len(), self.deadline).await
-    }
-
     async fn propose(
         &self,
-        admitted: &AdmissionPermit<'_>,
         operations: Vec<Operation>,
     ) -> Result<Vec<Result<Position, StoreError>>, StoreError> {
         if operations.is_empty() {
             return Ok(Vec::new());
         }
+        let budget = request_budget(&self.head.extensions);
+        let _permit = budget.overdraw(operations.len() * OPERATION_BYTES);
+        let _pending = self.app.metrics.api.proposals_pending.increment_scoped();
         let principal = Access::from_extensions(self.app, &self.head.extensions).principal();
-        self.app.store.write_each(admitted, operations, principal, self.deadline).await
+        let options =
+            WriteOptions { budget, principal, acks: None, trace: None, deadline: self.deadline };
+        self.app.store.write_each(operations, options).await
     }
 
     async fn process_locally(&self) -> Result<ResponseLines, StoreError> {
-        let admitted = self.admit().await?;
         let started = Instant::now();
         let mut operations = Vec::new();
         let principal = Access::from_extensions(self.app, &self.head.extensions).principal();
@@ -389,7 +389,7 @@ impl LineGroup<'_> {
         };
         let lines: Vec<(u64, Result<WriteOp, ApiError>)> =
             self.numbered_lines().map(take).collect();
-        let mut outcomes = self.propose(&admitted, operations).await?.into_iter();
+        let mut outcomes = self.propose(operations).await?.into_iter();
         let mut responses = ResponseLines::with_capacity(lines.len());
         let metrics = &self.app.metrics;
         for (number, line) in lines {

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use bitacora_state::Owner;
 use bitacora_state::command::{self, Command, Proposal};
 use bitacora_types::{Index, NodeName, Position, WriteId};
 use bytes::Bytes;
@@ -89,7 +90,7 @@ impl Raft {
 
     /// Whether this node's log has a write with this id that is not applied yet. Scans up to
     /// `max_bytes` of the log.
-    pub async fn is_write_pending(&self, id: &WriteId, max_bytes: u64) -> bool {
+    pub async fn is_write_pending(&self, owner: Owner, id: &WriteId, max_bytes: u64) -> bool {
         let next = self.view().applied().map_or(Index::default(), |at| at.index.next());
         let end = self.wal().bounds().last.map_or(next, Index::next);
         if end <= next {
@@ -101,8 +102,9 @@ impl Raft {
         entries.into_iter().filter_map(|entry| decode(entry).ok()).any(|entry| match entry.kind {
             EntryKind::Proposal(Proposal {
                 command: Command::Idempotent { id: other, .. },
+                principal,
                 ..
-            }) => other == *id,
+            }) => other == *id && Owner::from(principal.as_ref()) == owner,
             _ => false,
         })
     }

@@ -2,6 +2,8 @@
 //!
 //! The state is in memory. At a start it is restored from the newest snapshot and the log. Entries
 //! are applied on the runtime's thread: once an index is announced as applied, all readers see it.
+//! An entry that takes long is applied to a clone of the state on another thread, so that
+//! heartbeats and elections do not wait for it.
 //!
 //! # Invariants
 //! - Every entry with a responder gets a response. Otherwise its client would wait for ever.
@@ -24,7 +26,7 @@ use std::time::Duration;
 use bitacora_config::LogConfig;
 use bitacora_os::panic::AbortOnPanicGuard;
 use bitacora_os::{LockGuard, disk, lock, process};
-use bitacora_state::command::{self, Outcome};
+use bitacora_state::command::{self, Command, Outcome, Proposal};
 use bitacora_state::{State, StateView, snapshot};
 use bitacora_telemetry::metrics::{OkOrError, SnapshotOp};
 use bitacora_types::Index;
@@ -41,6 +43,10 @@ use crate::raft::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfi
 
 /// Number of entries that are applied before other tasks may run.
 const APPLY_BURST: u32 = 256;
+/// An entry with this cost takes more than about 10 ms (`StateView::apply_cost`).
+const HEAVY_COST: u64 = 8192;
+/// No entry changes more keys.
+const COST_MAX: u64 = 1 << 20;
 /// After a snapshot that is shorter than this, the next one does not wait (SM5).
 const SMALL_SNAPSHOT_BYTES: u64 = 8 << 20;
 /// After a longer snapshot, the next one waits until the applied entries are this many times its
@@ -212,7 +218,7 @@ impl StateMachine {
         read(AbortOnPanicGuard::new(self.shared.state.read()).current())
     }
 
-    /// Sets the memory that recent changes may take, up to `changes_max_bytes`.
+    /// Sets the memory that recent changes may take, up to their part of `memory_max_bytes`.
     pub(crate) fn set_history_limit(&self, max_bytes: u64) {
         let max_bytes = max_bytes.min(self.shared.context.changes_max_bytes);
         let mut state = AbortOnPanicGuard::new(self.shared.state.write());
@@ -266,7 +272,7 @@ impl StateMachine {
         lock(&self.shared.last)
     }
 
-    fn apply_entry(&self, entry: Entry) -> io::Result<Outcome> {
+    async fn apply_entry(&self, entry: Entry) -> io::Result<Outcome> {
         let at = position(entry.log_id);
         let proposal = match &entry.payload {
             EntryPayload::Normal(payload) => {
@@ -275,9 +281,8 @@ impl StateMachine {
             }
             EntryPayload::Blank | EntryPayload::Membership(_) => None,
         };
-        let mut state = AbortOnPanicGuard::new(self.shared.state.write());
         if self.shared.gaps == GapPolicy::Refused
-            && let Some(applied) = state.current().applied()
+            && let Some(applied) = self.with_state(StateView::applied)
             && at.index != applied.index.next()
         {
             let why = format!(
@@ -286,7 +291,39 @@ impl StateMachine {
             );
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
-        let outcome = state.apply(at, proposal);
+        let is_heavy = |Proposal { command, .. }: &Proposal| {
+            matches!(command.without_write_id(), Command::Txn(_))
+                && self.with_state(|state| state.apply_cost(command, HEAVY_COST)) == HEAVY_COST
+        };
+        match proposal {
+            Some(heavy) if is_heavy(&heavy) => Box::pin(self.apply_heavy(entry, heavy)).await,
+            proposal => Ok(self.change_state(entry, |state| state.apply(at, proposal))),
+        }
+    }
+
+    /// Applies an entry to a clone. Nothing else changes the state meanwhile: openraft applies and
+    /// installs in one task.
+    async fn apply_heavy(&self, entry: Entry, proposal: Proposal) -> io::Result<Outcome> {
+        let (tasks, at) = (&self.shared.context.tasks, position(entry.log_id));
+        let mut next = AbortOnPanicGuard::new(self.shared.state.read()).clone();
+        let apply = move || {
+            let cost = next.current().apply_cost(&proposal.command, COST_MAX);
+            (next.apply(at, Some(proposal)), cost, next)
+        };
+        let applied = tasks.spawn_blocking("apply", apply).await;
+        let (outcome, cost, next) = applied.map_err(io::Error::other)?;
+        let before = self.change_state(entry, |state| std::mem::replace(state, next));
+        drop(tasks.spawn_blocking("state-drop", move || drop(before)));
+        // A restart would repeat this work, so it brings the next snapshot closer.
+        let mut since = self.shared.since_snapshot();
+        since.entries = since.entries.saturating_add(cost);
+        Ok(outcome)
+    }
+
+    /// Changes the state, and records that `entry` is applied.
+    fn change_state<T>(&self, entry: Entry, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = AbortOnPanicGuard::new(self.shared.state.write());
+        let result = change(&mut state);
         // Locked before the state is unlocked, so that `view_with_snapshot_meta` returns values
         // that belong together.
         let mut last = self.last();
@@ -296,7 +333,7 @@ impl StateMachine {
         if let EntryPayload::Membership(membership) = entry.payload {
             last.membership = StoredMembership::new(Some(entry.log_id), membership);
         }
-        Ok(outcome)
+        result
     }
 
     fn publish(&self) {
@@ -326,7 +363,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some((entry, responder)) = entries.try_next().await? {
             last = Index::new(entry.log_id.index);
             first.get_or_insert(last);
-            let outcome = self.apply_entry(entry)?;
+            let outcome = self.apply_entry(entry).await?;
             let is_txn = matches!(outcome, Outcome::Txn(_) | Outcome::TxnFailed(_));
             if let Some(responder) = responder {
                 responder.send(outcome);

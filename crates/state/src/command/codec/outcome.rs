@@ -111,7 +111,7 @@ fn put_txn_error(out: &mut BytesMut, error: &TxnError) {
             out.put_u8(6);
             out.put_u64_le(lease.get());
         }
-        TxnError::NoFreeLeaseId => out.put_u8(7),
+        TxnError::Evicted => out.put_u8(7),
         TxnError::LeaseFull(lease) => {
             out.put_u8(8);
             out.put_u64_le(lease.get());
@@ -220,7 +220,7 @@ impl Decoder<'_> {
             4 => TxnError::TooManyBytes(limit(self)?),
             5 => TxnError::NoSuchLease(self.lease()?),
             6 => TxnError::LeaseExists(self.lease()?),
-            7 => TxnError::NoFreeLeaseId,
+            7 => TxnError::Evicted,
             8 => TxnError::LeaseFull(self.lease()?),
             9 => TxnError::NoSuchKey(self.key()?),
             10 => TxnError::InvalidCompactionIndex(Index::new(self.u64("index")?)),

@@ -1,0 +1,382 @@
+//! The handles through which connections and requests take resources.
+
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bitacora_os::{LockGuard, lock};
+use bytes::Bytes;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::ledger::{Ledger, Pool, Room};
+use crate::queue::SCANS_MAX;
+use crate::{Admission, Class, Exhausted, Resource, Scheduled, Tenant, WorkPermit};
+
+/// The memory that a connection without valid credentials may hold.
+const ANONYMOUS_ALLOWANCE_BYTES: u64 = 1 << 20;
+/// Smaller buffers are covered by the fixed charge of their request.
+const SMALL_BYTES: usize = 4 << 10;
+/// How often a stream checks whether there is memory for its next chunk.
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What one connection holds. It belongs to the tenant of the connection's last request. Clones
+/// share it.
+#[derive(Clone)]
+pub struct Account(Arc<AccountInner>);
+
+struct AccountInner {
+    admission: Admission,
+    id: u64,
+    on_evicted: Arc<Notify>,
+}
+
+impl Drop for AccountInner {
+    fn drop(&mut self) {
+        lock(&self.admission.0.ledger).close(self.id);
+    }
+}
+
+impl Account {
+    pub(crate) fn open(admission: Admission, tenant: Tenant) -> Self {
+        let on_evicted = Arc::new(Notify::new());
+        let id = lock(&admission.0.ledger).open(tenant, on_evicted.clone());
+        Self(Arc::new(AccountInner { admission, id, on_evicted }))
+    }
+
+    /// Takes the socket of a new connection, and memory for its buffers. Nobody knows yet what the
+    /// client will send, so it may use the reserves.
+    ///
+    /// # Errors
+    /// All sockets are busy, and no tenant has more of them than this one.
+    pub fn admit_connection(&self, bytes: usize) -> Result<[Permit; 2], Exhausted> {
+        let socket = self.acquire(Pool::Sockets, 1, Class::Critical)?;
+        // It may be another node. Otherwise its first request is refused.
+        let memory = self.acquire(Pool::Memory, bytes as u64, Class::Critical);
+        Ok([socket, memory.unwrap_or_else(|_| self.overdraw(bytes))])
+    }
+
+    /// Takes memory for a request that is not routed yet. While the permit exists, the connection
+    /// is not idle.
+    ///
+    /// # Errors
+    /// There is no memory, and `is_exempt` is false.
+    pub fn begin_request(&self, bytes: usize, is_exempt: bool) -> Result<Permit, Exhausted> {
+        let mut permit = match self.acquire(Pool::Memory, bytes as u64, Class::Critical) {
+            Err(_) if is_exempt => self.overdraw(bytes),
+            acquired => acquired?,
+        };
+        self.ledger().begin_request(self.0.id);
+        permit.is_request = true;
+        Ok(permit)
+    }
+
+    /// A permit for memory of the connection itself. It is empty, until it is resized.
+    pub fn empty_permit(&self) -> Permit {
+        self.permit(Pool::Memory, 0, Class::Critical)
+    }
+
+    /// Assigns the connection to a tenant.
+    pub fn identify(&self, tenant: &Tenant) {
+        self.ledger().transfer(self.0.id, tenant);
+    }
+
+    /// Returns the budget of a request whose tenant is known. Evicts a connection that exceeds its
+    /// allowance without ever having shown valid credentials.
+    pub fn budget(&self, tenant: Tenant, class: Class) -> Budget {
+        let (mut ledger, id) = (self.ledger(), self.0.id);
+        if tenant != Tenant::Anonymous {
+            ledger.transfer(id, &tenant);
+        }
+        if class != Class::Critical && matches!(tenant, Tenant::Token(_) | Tenant::Address(_)) {
+            ledger.mark_active(&tenant);
+        }
+        let exceeds_allowance = ledger.entry(id).is_some_and(|entry| {
+            entry.tenant == Tenant::Anonymous
+                && entry.held(Pool::Memory) > ANONYMOUS_ALLOWANCE_BYTES
+        });
+        if exceeds_allowance {
+            ledger.evict(id);
+            drop(ledger);
+            self.0.admission.record_shortage(Resource::Memory, &tenant);
+        }
+        Budget(Some(Arc::new(BudgetInner { account: self.clone(), tenant, class })))
+    }
+
+    /// The lane for the work of the connection itself.
+    pub fn scheduled(&self) -> Scheduled {
+        let tenant = self.ledger().entry(self.0.id).map(|entry| entry.tenant.clone());
+        Scheduled::new(
+            self.0.admission.clone(),
+            &tenant.unwrap_or(Tenant::Anonymous),
+            Class::Critical,
+        )
+    }
+
+    /// Waits until the connection must end, because others need its resources. Cancel-safe.
+    pub async fn evicted(&self) {
+        let evicted = pin!(self.0.on_evicted.notified());
+        if !self.ledger().entry(self.0.id).is_some_and(|entry| entry.is_evicted) {
+            evicted.await;
+        }
+    }
+
+    fn ledger(&self) -> LockGuard<'_, Ledger> {
+        lock(&self.0.admission.0.ledger)
+    }
+
+    fn acquire(&self, pool: Pool, amount: u64, class: Class) -> Result<Permit, Exhausted> {
+        self.take(pool, amount, class).map(|()| self.permit(pool, amount, class))
+    }
+
+    fn overdraw(&self, bytes: usize) -> Permit {
+        self.ledger().add(self.0.id, Pool::Memory, bytes as u64);
+        self.permit(Pool::Memory, bytes as u64, Class::Critical)
+    }
+
+    fn permit(&self, pool: Pool, amount: u64, class: Class) -> Permit {
+        Permit { account: Some(self.clone()), pool, class, amount, is_request: false }
+    }
+
+    fn take(&self, pool: Pool, amount: u64, class: Class) -> Result<(), Exhausted> {
+        let (mut ledger, id) = (self.ledger(), self.0.id);
+        let room = ledger.make_room(id, pool, amount, class);
+        let (tenant, is_granted) = match (room, ledger.entry(id)) {
+            (Room::Available, _) => (None, true),
+            (Room::Evicted(victim), _) => (Some(victim), true),
+            (Room::Unavailable, entry) => (entry.map(|entry| entry.tenant.clone()), false),
+        };
+        if is_granted && amount > 0 {
+            ledger.add(id, pool, amount);
+        }
+        drop(ledger);
+        if let Some(tenant) = tenant {
+            self.0.admission.record_shortage(pool.into(), &tenant);
+        }
+        if is_granted { Ok(()) } else { Err(Exhausted(pool.into())) }
+    }
+}
+
+/// Memory or a socket. Dropping the permit releases it.
+#[must_use]
+pub struct Permit {
+    account: Option<Account>,
+    pool: Pool,
+    class: Class,
+    amount: u64,
+    is_request: bool,
+}
+
+impl Permit {
+    const UNMETERED: Self = Self {
+        account: None,
+        pool: Pool::Memory,
+        class: Class::Critical,
+        amount: 0,
+        is_request: false,
+    };
+
+    /// The bytes that it stands for.
+    pub fn bytes(&self) -> usize {
+        usize::try_from(self.amount).unwrap_or(usize::MAX)
+    }
+
+    /// Makes the permit stand for more or fewer bytes.
+    ///
+    /// # Errors
+    /// There is no more memory. The permit keeps its size.
+    pub fn resize(&mut self, bytes: usize) -> Result<(), Exhausted> {
+        let (Some(account), bytes) = (&self.account, bytes as u64) else { return Ok(()) };
+        if bytes > self.amount {
+            account.take(self.pool, bytes - self.amount, self.class)?;
+        } else if bytes < self.amount {
+            account.ledger().subtract(account.0.id, self.pool, self.amount - bytes);
+        }
+        self.amount = bytes;
+        Ok(())
+    }
+
+    /// Keeps the permit until the last clone or slice of `bytes` is dropped.
+    pub fn attach(self, bytes: Bytes) -> Bytes {
+        struct Charged {
+            bytes: Bytes,
+            _permit: Permit,
+        }
+
+        impl AsRef<[u8]> for Charged {
+            fn as_ref(&self) -> &[u8] {
+                &self.bytes
+            }
+        }
+
+        if self.amount == 0 { bytes } else { Bytes::from_owner(Charged { bytes, _permit: self }) }
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let Some(account) = self.account.as_ref().filter(|_| self.amount > 0) else { return };
+        let mut ledger = account.ledger();
+        ledger.subtract(account.0.id, self.pool, self.amount);
+        if self.is_request {
+            ledger.end_request(account.0.id);
+        }
+    }
+}
+
+/// The access of one request to the share of its tenant. The default budget is for requests that a
+/// node makes itself: it grants everything.
+#[derive(Clone, Default)]
+pub struct Budget(Option<Arc<BudgetInner>>);
+
+struct BudgetInner {
+    account: Account,
+    tenant: Tenant,
+    class: Class,
+}
+
+impl Budget {
+    /// The tenant of the request.
+    pub fn tenant(&self) -> &Tenant {
+        self.0.as_ref().map_or(&Tenant::Node, |inner| &inner.tenant)
+    }
+
+    /// The class of the request.
+    pub fn class(&self) -> Class {
+        self.0.as_ref().map_or(Class::Critical, |inner| inner.class)
+    }
+
+    /// The same budget with another priority.
+    #[must_use]
+    pub fn with_class(&self, class: Class) -> Self {
+        Self(self.0.as_deref().map(|BudgetInner { account, tenant, .. }| {
+            Arc::new(BudgetInner { account: account.clone(), tenant: tenant.clone(), class })
+        }))
+    }
+
+    /// The most memory that a request of this class can ever get.
+    pub fn memory_max_bytes(&self) -> u64 {
+        let limit = |it: &BudgetInner| it.account.ledger().limit(Pool::Memory, it.class);
+        self.0.as_deref().map_or(u64::MAX, limit)
+    }
+
+    /// Admits the request: checks that it does not take the reserve of a higher class.
+    ///
+    /// # Errors
+    /// Memory or sockets are scarce, and no tenant has more than this one.
+    pub fn admit(&self) -> Result<(), Exhausted> {
+        let Some(inner) = self.0.as_ref().filter(|it| it.class != Class::Critical) else {
+            return Ok(());
+        };
+        // An idle connection holds a socket too, so long-lived requests have no lower limit.
+        inner.account.take(Pool::Sockets, 0, Class::Regular)?;
+        inner.account.take(Pool::Memory, 0, inner.class)
+    }
+
+    /// Takes memory.
+    ///
+    /// # Errors
+    /// Memory is scarce, and no tenant has more than this one.
+    pub fn acquire(&self, bytes: usize) -> Result<Permit, Exhausted> {
+        self.acquire_from(Pool::Memory, bytes as u64)
+    }
+
+    /// Takes a socket, for a connection to another node.
+    ///
+    /// # Errors
+    /// Sockets are scarce, and no tenant has more than this one.
+    pub fn acquire_socket(&self) -> Result<Permit, Exhausted> {
+        self.acquire_from(Pool::Sockets, 1)
+    }
+
+    /// Charges memory that is in use already. Call [`Self::wait_for_memory`] before allocating it.
+    pub fn overdraw(&self, bytes: usize) -> Permit {
+        let inner = self.0.as_ref().filter(|_| bytes > SMALL_BYTES);
+        inner.map_or(Permit::UNMETERED, |inner| inner.account.overdraw(bytes))
+    }
+
+    /// Charges a buffer for as long as it exists, like [`Self::overdraw`].
+    pub fn hold(&self, bytes: Bytes) -> Bytes {
+        self.overdraw(bytes.len()).attach(bytes)
+    }
+
+    /// Waits until a stream may produce its next chunk.
+    pub async fn wait_for_memory(&self) {
+        let Some(inner) = &self.0 else { return };
+        while inner.account.take(Pool::Memory, 0, inner.class.max(Class::Regular)).is_err() {
+            tokio::time::sleep(MEMORY_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until the tenant may have this much more work in flight. One unit is one key.
+    ///
+    /// # Errors
+    /// The tenant's earlier work was not done by the deadline.
+    pub async fn acquire_work(
+        &self,
+        cost: u64,
+        deadline: Instant,
+    ) -> Result<WorkPermit, Exhausted> {
+        self.wait_in_queue(Resource::Work, cost, deadline).await
+    }
+
+    /// Waits until the tenant may run one more long read on a thread of its own.
+    ///
+    /// # Errors
+    /// The tenant's earlier reads were not done by the deadline.
+    pub async fn acquire_scan(&self, deadline: Instant) -> Result<WorkPermit, Exhausted> {
+        self.wait_in_queue(Resource::Scans, 1, deadline).await
+    }
+
+    /// The lane in which the request is polled; `None` for the default budget.
+    pub fn scheduled(&self) -> Option<Scheduled> {
+        let BudgetInner { account, tenant, class } = self.0.as_deref()?;
+        Some(Scheduled::new(account.0.admission.clone(), tenant, *class))
+    }
+
+    /// Runs a future in the lane of the request.
+    pub async fn schedule<F: Future>(&self, mut future: Pin<&mut F>) -> F::Output {
+        let Some(mut scheduled) = self.scheduled() else { return future.await };
+        std::future::poll_fn(|cx| scheduled.poll(cx, |cx| future.as_mut().poll(cx))).await
+    }
+
+    fn acquire_from(&self, pool: Pool, amount: u64) -> Result<Permit, Exhausted> {
+        let Some(inner) = &self.0 else { return Ok(Permit::UNMETERED) };
+        match amount {
+            0 => Ok(inner.account.permit(pool, 0, inner.class)),
+            _ => inner.account.acquire(pool, amount, inner.class),
+        }
+    }
+
+    async fn wait_in_queue(
+        &self,
+        resource: Resource,
+        cost: u64,
+        deadline: Instant,
+    ) -> Result<WorkPermit, Exhausted> {
+        let Some(BudgetInner { account, tenant, class }) = self.0.as_deref() else {
+            return Ok(WorkPermit::default());
+        };
+        let (admission, rivals) = (&account.0.admission, account.ledger().rivals(tenant));
+        let queue = (tenant, *class, resource);
+        let permit = admission.0.queues.acquire(queue, cost, rivals, deadline).await;
+        permit.ok_or_else(|| admission.record_shortage(resource, tenant))
+    }
+}
+
+impl Admission {
+    /// Waits for one of the two permits that the whole node has in this class, for transfers that
+    /// take too much memory to be shared: backups, and very large messages of other nodes.
+    ///
+    /// # Errors
+    /// Both were still in use at the deadline.
+    pub async fn acquire_bulk_transfer(
+        &self,
+        class: Class,
+        deadline: Instant,
+    ) -> Result<WorkPermit, Exhausted> {
+        let queue = (&Tenant::Node, class, Resource::Scans);
+        let permit = self.0.queues.acquire(queue, u64::from(SCANS_MAX / 2), 0, deadline).await;
+        permit.ok_or(Exhausted(Resource::Scans))
+    }
+}

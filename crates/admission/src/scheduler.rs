@@ -1,0 +1,175 @@
+//! Shares the time of a thread between tenants.
+//!
+//! tokio runs all ready tasks in turn, so a tenant with thousands of requests would delay every
+//! step of other requests, and of consensus, by thousands of polls. Here each tenant has a lane on
+//! each thread. A lane polls for one time slice; then its futures wait outside of tokio's queue
+//! until the runtime has run all other tasks and has checked its sockets.
+
+use std::collections::{HashMap, VecDeque};
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bitacora_os::lock;
+use bitacora_tasks::{OnError, Worker};
+use tokio::runtime::{Handle, Id};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::{Admission, Class, Tenant};
+
+const SLICE: Duration = Duration::from_millis(1);
+/// While other tenants are active, slices and batches are this much smaller. A write of theirs
+/// takes about ten turns of the runtime.
+const CONTENTION_DIVISOR: u32 = 8;
+/// Counted for each poll, for the work around it: parsing the request, and system calls.
+const POLL_OVERHEAD: Duration = Duration::from_micros(10);
+/// How many futures are woken for a slice.
+const WAKE_BATCH: u32 = 32;
+/// A poll cannot be interrupted. After a slice as long as this, a lane with rivals pauses as long.
+const LONG_SLICE: Duration = Duration::from_millis(4);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// From this number of lanes on, the unused ones are dropped.
+const UNUSED_LANES_MAX: usize = 256;
+
+/// The lanes of all threads.
+#[derive(Default)]
+pub(crate) struct Lanes(Mutex<HashMap<(Id, Tenant, Class), Arc<Lane>>>);
+
+struct Lane {
+    tenant: Tenant,
+    state: Mutex<LaneState>,
+}
+
+#[derive(Default)]
+struct LaneState {
+    /// The number of the current slice.
+    slice: u64,
+    /// Whether other tenants were active at its start.
+    is_contended: bool,
+    /// Of the current slice.
+    spent: Duration,
+    /// The waiting futures, oldest first. Each is woken by dropping its sender.
+    waiting: VecDeque<oneshot::Sender<Infallible>>,
+    /// How many of them were woken for this slice in vain. They stay in front.
+    requeued: usize,
+    /// Whether a task runs [`Lane::resume_in_batches`].
+    is_throttled: bool,
+}
+
+impl LaneState {
+    const fn divisor(&self) -> u32 {
+        if self.is_contended { CONTENTION_DIVISOR } else { 1 }
+    }
+}
+
+impl Lanes {
+    fn find(&self, tenant: &Tenant, class: Class) -> Arc<Lane> {
+        let (mut lanes, key) = (lock(&self.0), (Handle::current().id(), tenant.clone(), class));
+        if let Some(lane) = lanes.get(&key) {
+            return lane.clone();
+        }
+        if lanes.len() >= UNUSED_LANES_MAX {
+            lanes.retain(|_, lane| Arc::strong_count(lane) > 1);
+        }
+        let (tenant, state) = (tenant.clone(), Mutex::default());
+        lanes.entry(key).or_insert(Arc::new(Lane { tenant, state })).clone()
+    }
+}
+
+impl Lane {
+    /// Starts a new slice after each turn of the runtime, until no future waits.
+    async fn resume_in_batches(self: Arc<Self>, admission: Admission) -> Result<(), Infallible> {
+        tokio::task::yield_now().await;
+        loop {
+            let spent = lock(&self.state).spent;
+            let is_contended = lock(&admission.0.ledger).rivals(&self.tenant) > 0;
+            if spent >= LONG_SLICE && is_contended {
+                tokio::time::sleep(spent.min(PAUSE_MAX)).await;
+            }
+            if !self.start_slice(is_contended) {
+                return Ok(());
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Wakes the next futures. False if none waits.
+    fn start_slice(&self, is_contended: bool) -> bool {
+        let mut state = lock(&self.state);
+        (state.slice, state.is_contended) = (state.slice + 1, is_contended);
+        let batch = state.waiting.len().min((WAKE_BATCH / state.divisor()) as usize);
+        (state.spent, state.requeued, state.is_throttled) = (Duration::ZERO, 0, batch > 0);
+        state.waiting.drain(..batch);
+        batch > 0
+    }
+}
+
+/// Polls a future or a body in the lane of its tenant. It must stay on one thread.
+pub struct Scheduled {
+    admission: Admission,
+    lane: Arc<Lane>,
+    wait: Option<oneshot::Receiver<Infallible>>,
+    /// The slice for which it was last woken. It may be polled again in it: hyper polls a body
+    /// twice when it is woken, and the second poll would queue it again, for ever.
+    resumed_in: Option<u64>,
+}
+
+impl Scheduled {
+    pub(crate) fn new(admission: Admission, tenant: &Tenant, class: Class) -> Self {
+        Self {
+            lane: admission.0.lanes.find(tenant, class),
+            admission,
+            wait: None,
+            resumed_in: None,
+        }
+    }
+
+    /// Calls `poll` when it is the turn of its lane, and counts its time.
+    pub fn poll<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        poll: impl FnOnce(&mut Context<'_>) -> Poll<T>,
+    ) -> Poll<T> {
+        ready!(self.poll_turn(cx));
+        let started = Instant::now();
+        let result = poll(cx);
+        lock(&self.lane.state).spent += started.elapsed() + POLL_OVERHEAD;
+        result
+    }
+
+    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        loop {
+            let was_resumed = self.wait.is_some();
+            if let Some(wait) = &mut self.wait {
+                let _ = ready!(Pin::new(wait).poll(cx));
+                self.wait = None;
+            }
+            let mut state = lock(&self.lane.state);
+            if was_resumed {
+                self.resumed_in = Some(state.slice);
+            }
+            let has_turn = !state.is_throttled || self.resumed_in == Some(state.slice);
+            if has_turn && state.spent < SLICE / state.divisor() {
+                return Poll::Ready(());
+            }
+            let (sender, receiver) = oneshot::channel();
+            self.wait = Some(receiver);
+            if was_resumed {
+                // The slice was used up by the futures before it in its batch.
+                let position = state.requeued;
+                state.waiting.insert(position, sender);
+                state.requeued += 1;
+            } else {
+                state.waiting.push_back(sender);
+            }
+            if !std::mem::replace(&mut state.is_throttled, true) {
+                drop(state);
+                let resume = self.lane.clone().resume_in_batches(self.admission.clone());
+                self.admission.0.tasks.spawn_on(&Worker::current(), "lane", OnError::Log, resume);
+            }
+        }
+    }
+}

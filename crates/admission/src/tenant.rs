@@ -1,0 +1,65 @@
+//! Who sends a request, and how urgent it is.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv6Addr};
+
+use bitacora_types::TokenName;
+
+/// The clients that have one fair share together.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Tenant {
+    /// All clients without a valid token, on a node that requires one.
+    Anonymous,
+    /// The nodes of the cluster. They are never refused memory or sockets, and never evicted.
+    Node,
+    /// The clients whose token has this name.
+    Token(TokenName),
+    /// The clients at this address, on a node that requires no token.
+    Address(IpAddr),
+}
+
+impl From<IpAddr> for Tenant {
+    /// One IPv6 host may have a whole /64.
+    fn from(address: IpAddr) -> Self {
+        Self::Address(match address.to_canonical() {
+            IpAddr::V6(host) if !host.is_loopback() => {
+                Ipv6Addr::from_bits(host.to_bits() >> 64 << 64).into()
+            }
+            host => host,
+        })
+    }
+}
+
+impl fmt::Display for Tenant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Anonymous => f.write_str("anonymous"),
+            Self::Node => f.write_str("node"),
+            Self::Token(name) => write!(f, "token:{name}"),
+            Self::Address(address) => write!(f, "address:{address}"),
+        }
+    }
+}
+
+/// The priority of a request. A class never waits behind a lower one, and has a reserve of memory
+/// and sockets that lower ones cannot use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Class {
+    /// Holds resources for long: watches, streams and lock waiters.
+    LongLived,
+    /// Reads and writes.
+    Regular,
+    /// Releases resources or prevents their loss, like unlock and keep-alive; or monitors the node.
+    Critical,
+}
+
+impl Class {
+    /// Up to which total this class may fill a pool.
+    pub(crate) const fn limit(self, capacity: u64) -> u64 {
+        match self {
+            Self::LongLived => capacity - capacity / 4,
+            Self::Regular => capacity - capacity / 8,
+            Self::Critical => capacity,
+        }
+    }
+}

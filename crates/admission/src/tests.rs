@@ -1,0 +1,134 @@
+//! Tests the sharing of each resource through the public interface.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::task::Poll;
+
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+
+use super::*;
+
+const MIB: usize = 1 << 20;
+
+fn admission() -> Admission {
+    let capacity = Capacity { memory_bytes: 64 << 20, sockets: 16 };
+    Admission::new(capacity, Arc::default(), Tasks::new())
+}
+
+fn tenant(name: &str) -> Tenant {
+    Tenant::Token(name.parse().unwrap())
+}
+
+/// A connection with a request in progress.
+fn request(admission: &Admission, name: &str, class: Class) -> (Account, Budget, Permit) {
+    let account = admission.open_account(Tenant::Anonymous);
+    let busy = account.begin_request(1, true).unwrap();
+    (account.clone(), account.budget(tenant(name), class), busy)
+}
+
+fn is_evicted(account: &Account) -> bool {
+    account.evicted().now_or_never().is_some()
+}
+
+fn soon() -> Instant {
+    Instant::now() + Duration::from_secs(5)
+}
+
+#[tokio::test]
+async fn one_tenant_may_use_everything_but_the_reserves_of_higher_classes() {
+    let admission = admission();
+    let (_, watch, _busy) = request(&admission, "app", Class::LongLived);
+    let watches = watch.acquire(47 * MIB).unwrap();
+    assert_eq!(watch.acquire(2 * MIB).err(), Some(Exhausted(Resource::Memory)));
+    let _put = watch.with_class(Class::Regular).acquire(8 * MIB).unwrap();
+    assert!(watch.with_class(Class::Regular).acquire(2 * MIB).is_err());
+    let _unlock = watch.with_class(Class::Critical).acquire(8 * MIB).unwrap();
+    assert_eq!(admission.last_shortage().unwrap().tenant, tenant("app"));
+    drop(watches);
+    assert!(watch.acquire(30 * MIB).is_ok());
+}
+
+#[tokio::test]
+async fn a_small_tenant_evicts_the_largest_one_and_never_the_reverse_lg2() {
+    let admission = admission();
+    let hog = |bytes| {
+        let (account, budget, busy) = request(&admission, "hog", Class::Regular);
+        (account, budget.acquire(bytes), busy)
+    };
+    let (small, large) = (hog(20 * MIB), hog(35 * MIB));
+    let (victim, budget, _busy) = request(&admission, "app", Class::Regular);
+    let _held = budget.acquire(10 * MIB).unwrap();
+    assert_eq!([&small.0, &large.0].map(is_evicted), [false, true]);
+    assert!(hog(35 * MIB).1.is_err() && !is_evicted(&victim));
+    drop((small, large));
+    assert_eq!(lock(&admission.0.ledger).used(Pool::Memory), 10 * MIB as u64 + 1, "LG1");
+}
+
+#[tokio::test]
+async fn busy_anonymous_connections_keep_nobody_out_and_nodes_are_never_evicted() {
+    let admission = admission();
+    let connect = || {
+        let account = admission.open_account(Tenant::Anonymous);
+        let permits = (account.admit_connection(1).unwrap(), account.begin_request(1, false));
+        (account, permits)
+    };
+    let (node, client) = (connect(), connect());
+    node.0.identify(&Tenant::Node);
+    client.0.identify(&tenant("app"));
+    let flood: Vec<_> = (0..100).map(|_| connect()).collect();
+    assert!(!is_evicted(&node.0) && !is_evicted(&client.0));
+    assert_eq!(flood.iter().position(|(account, _)| !is_evicted(account)), Some(100 - 14));
+}
+
+#[tokio::test]
+async fn an_anonymous_connection_ends_when_it_exceeds_its_allowance() {
+    let account = admission().open_account(Tenant::Anonymous);
+    let _requests = account.begin_request(2 * MIB, false).unwrap();
+    drop(account.budget(Tenant::Anonymous, Class::Critical));
+    assert!(is_evicted(&account));
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_waits_only_behind_its_own_tenant_and_class() {
+    let admission = admission();
+    let (_, hog, _busy) = request(&admission, "hog", Class::Regular);
+    let (_, app, _busy) = request(&admission, "app", Class::Regular);
+    let heavy = hog.acquire_work(250_000, soon()).await.unwrap();
+    assert!(app.acquire_work(1, soon()).await.is_ok());
+    assert!(hog.with_class(Class::Critical).acquire_work(1, soon()).await.is_ok());
+    let started = Instant::now();
+    assert!(hog.acquire_work(1, started + Duration::from_secs(1)).await.is_err());
+    drop(heavy);
+    assert!(hog.acquire_work(1, soon()).await.is_ok());
+    assert_eq!(started.elapsed().as_secs(), 2, "it pauses as long as it has worked");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_polls_does_not_delay_another_tenant() {
+    let (admission, polls) = (admission(), AtomicU32::new(0));
+    let run = async |name| {
+        let (_, budget, _busy) = request(&admission, name, Class::Regular);
+        let poll = pin!(async { polls.fetch_add(1, Ordering::Relaxed) });
+        budget.schedule(poll).await
+    };
+    let names = std::iter::repeat_n("hog", 5000).chain(["app"]);
+    let order = join_all(names.map(run)).await;
+    assert!(order[5000] < 1000, "{} polls came first", order[5000]);
+    assert!(order[..5000].is_sorted());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_body_that_is_polled_twice_at_a_time_stops_being_woken() {
+    let (_, budget, _busy) = request(&admission(), "app", Class::LongLived);
+    let (mut scheduled, mut wakes) = (budget.scheduled().unwrap(), 0);
+    let idle = std::future::poll_fn(|cx| {
+        // The first polls use up a slice.
+        for _ in 0..if wakes == 0 { 1000 } else { 2 } {
+            let _ = scheduled.poll(cx, |_| Poll::<()>::Pending);
+        }
+        wakes += 1;
+        if wakes < 100 { Poll::Pending } else { Poll::Ready(()) }
+    });
+    assert!(tokio::time::timeout_at(soon(), idle).await.is_err(), "it keeps the thread busy");
+}

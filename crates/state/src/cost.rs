@@ -1,0 +1,84 @@
+//! Estimates how much work a command causes when it is applied.
+
+use bitacora_types::{Key, KeyEntry};
+
+use super::kv::StateView;
+use crate::command::Command;
+use crate::command::txn::{KeyRange, Txn, TxnOp};
+
+/// Reading or writing this many bytes costs as much as changing one key.
+pub const BYTES_PER_COST_UNIT: u64 = 4 << 10;
+/// The minimum cost of a range. Entries that are not applied yet may add keys to it.
+const RANGE_COST_MIN: u64 = 16;
+
+impl StateView {
+    /// The keys that a command reads or changes in this state, plus its bytes in units of
+    /// [`BYTES_PER_COST_UNIT`]. Both branches of a transaction count. Stops counting at `max`.
+    pub fn apply_cost(&self, command: &Command, max: u64) -> u64 {
+        let mut estimate = Estimate { state: self, units: 0, max };
+        match command.without_write_id() {
+            Command::Txn(txn) => estimate.add_txn(txn),
+            Command::Put { value, .. } => estimate.add_key(value.stored_bytes().len()),
+            _ => {}
+        }
+        estimate.units.clamp(1, max.max(1))
+    }
+}
+
+struct Estimate<'a> {
+    state: &'a StateView,
+    units: u64,
+    max: u64,
+}
+
+impl Estimate<'_> {
+    fn add_txn(&mut self, txn: &Txn) {
+        for condition in &txn.conditions {
+            self.add_range(&condition.keys, usize::MAX, |_| 0);
+        }
+        for op in txn.then.iter().chain(&txn.otherwise) {
+            match op {
+                TxnOp::Put { value, .. } | TxnOp::Update { value: Some(value), .. } => {
+                    self.add_key(value.stored_bytes().len());
+                }
+                TxnOp::Get { key } | TxnOp::Update { key, value: None, .. } => self.add_read(key),
+                TxnOp::Delete { keys } => self.add_range(keys, usize::MAX, |_| 0),
+                TxnOp::List { keys, limit } => self.add_range(keys, *limit as usize, value_len),
+                TxnOp::Revoke { lease, .. } => {
+                    self.add(self.state.lease(*lease).map_or(1, |it| u64::from(it.key_count) + 1));
+                }
+                TxnOp::Add { .. } | TxnOp::Grant { .. } | TxnOp::Compact { .. } => self.add(1),
+                TxnOp::Txn(txn) | TxnOp::Branch(txn) => {
+                    self.add(1);
+                    self.add_txn(txn);
+                }
+            }
+        }
+    }
+
+    fn add_range(&mut self, keys: &KeyRange, limit: usize, bytes: fn(&KeyEntry) -> usize) {
+        self.add(if keys.single_key().is_some() { 1 } else { RANGE_COST_MIN });
+        for (_, entry) in self.state.range(keys).take(limit) {
+            if self.units >= self.max {
+                return;
+            }
+            self.add_key(bytes(entry));
+        }
+    }
+
+    fn add_read(&mut self, key: &Key) {
+        self.add_key(self.state.get(key).map_or(0, value_len));
+    }
+
+    fn add_key(&mut self, bytes: usize) {
+        self.add(1 + bytes as u64 / BYTES_PER_COST_UNIT);
+    }
+
+    fn add(&mut self, units: u64) {
+        self.units = self.units.saturating_add(units);
+    }
+}
+
+fn value_len(entry: &KeyEntry) -> usize {
+    entry.value().stored_bytes().len()
+}

@@ -1,0 +1,145 @@
+//! Admits an authenticated request: gives it the budget of its tenant, runs it in the tenant's
+//! lane, and charges its response until the client has read it.
+
+use std::net::IpAddr;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+
+use axum::body::{Body, HttpBody};
+use axum::extract::Request;
+use axum::http::{HeaderValue, header};
+use axum::response::{IntoResponse, Response};
+use bitacora_admission::{Account, Budget, Class, Exhausted, Permit, Resource, Scheduled, Tenant};
+use bitacora_types::TokenName;
+use bytes::Bytes;
+use http_body::{Frame, SizeHint};
+
+use crate::api::App;
+use crate::api::common::auth::access::Access;
+use crate::api::common::error::ApiError;
+use crate::api::common::names::{FORWARDED_BY, FORWARDED_FOR};
+use crate::store::{ErrorCode, WriteOutcome};
+
+/// The fixed charge of a request covers a response of this size.
+const SMALL_RESPONSE_BYTES: u64 = 4 << 10;
+
+/// The connection of a request. In a simulation there is none.
+#[derive(Clone)]
+pub(super) struct Client {
+    pub account: Account,
+    pub address: IpAddr,
+}
+
+/// Runs a handler, or returns `refusal`, within the share of the request's tenant.
+pub(super) async fn run<F: Future<Output = Response>>(
+    app: &App,
+    class: Class,
+    (mut request, refusal): (Request, Option<ApiError>),
+    handler: impl FnOnce(Request) -> F,
+) -> Response {
+    let access = Access::from_extensions(app, request.extensions());
+    let (tenant, is_safe) = (tenant(app, &access, &request), request.method().is_safe());
+    let budget = match request.extensions().get() {
+        Some(Client { account, .. }) => account.budget(tenant, class),
+        None => app.admission.open_account(tenant.clone()).budget(tenant, class),
+    };
+    let refusal = refusal.or_else(|| budget.admit().err().map(refusal_error));
+    request.extensions_mut().insert(budget.clone());
+    // A write may have been proposed.
+    let interrupted = |error: ApiError| {
+        if is_safe { error } else { error.with_outcome(WriteOutcome::Unknown) }.into_response()
+    };
+    let respond = pin!(async {
+        let response = match (refusal, &access) {
+            (Some(refusal), _) => return refusal.into_response(),
+            // Both branches are cancel-safe, as when the client disconnects.
+            (None, Access::Token(..)) => tokio::select! {
+                biased;
+                response = handler(request) => response,
+                error = access.wait_until_revoked(app) => return interrupted(error.into()),
+            },
+            (None, _) => handler(request).await,
+        };
+        charge_response(&budget, response).unwrap_or_else(|error| {
+            // Clients take a 503 for a write that was not applied.
+            let code = if is_safe { ErrorCode::Overloaded } else { ErrorCode::Timeout };
+            interrupted(ApiError::new(code, format!("the response was dropped: {error}")))
+        })
+    });
+    budget.schedule(respond).await
+}
+
+/// The error for a request that has not reached its handler.
+pub(super) fn refusal_error(exhausted: Exhausted) -> ApiError {
+    let error = ApiError::from(exhausted).with_outcome(WriteOutcome::NotApplied);
+    match exhausted {
+        Exhausted(Resource::Sockets) => error.with_header(header::CONNECTION, "close"),
+        Exhausted(_) => error,
+    }
+}
+
+fn tenant(app: &App, access: &Access, request: &Request) -> Tenant {
+    let address = || {
+        let (headers, extensions) = (request.headers(), request.extensions());
+        let is_forwarded =
+            headers.contains_key(FORWARDED_BY) && app.auth.may_act_as_node(extensions);
+        let parse = |text: &HeaderValue| text.to_str().ok()?.parse::<IpAddr>().ok();
+        let forwarded = headers.get(FORWARDED_FOR).filter(|_| is_forwarded).and_then(parse);
+        forwarded.or(extensions.get().map(|client: &Client| client.address))
+    };
+    match access {
+        Access::Anonymous => Tenant::Anonymous,
+        Access::Admin(_) => Tenant::Token(TokenName::admin()),
+        Access::Token(_, token) => Tenant::Token(token.name.clone()),
+        Access::Node(_) if !request.headers().contains_key(FORWARDED_FOR) => Tenant::Node,
+        Access::Node(_) | Access::AuthDisabled => {
+            address().unwrap_or(IpAddr::from([127, 0, 0, 1])).into()
+        }
+    }
+}
+
+fn charge_response(budget: &Budget, response: Response) -> Result<Response, Exhausted> {
+    let reserved = match response.body().size_hint().exact() {
+        Some(..=SMALL_RESPONSE_BYTES) => return Ok(response),
+        Some(length) => Some(budget.acquire(usize::try_from(length).unwrap_or(usize::MAX))?),
+        None => None,
+    };
+    // A stream does its work while it is sent.
+    let (scheduled, budget) = (budget.scheduled().filter(|_| reserved.is_none()), budget.clone());
+    Ok(response.map(|body| Body::new(ChargedBody { body, budget, scheduled, reserved })))
+}
+
+/// A body whose chunks are charged until the connection has written them.
+struct ChargedBody {
+    body: Body,
+    budget: Budget,
+    scheduled: Option<Scheduled>,
+    /// For a body that is complete, until the connection takes it.
+    reserved: Option<Permit>,
+}
+
+impl HttpBody for ChargedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let Self { body, budget, scheduled, reserved } = self.get_mut();
+        let frame = ready!(match scheduled {
+            Some(scheduled) => scheduled.poll(cx, |cx| Pin::new(body).poll_frame(cx)),
+            None => Pin::new(body).poll_frame(cx),
+        });
+        *reserved = None;
+        Poll::Ready(frame.map(|frame| Ok(frame?.map_data(|data| budget.hold(data)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,208 @@
+//! Starts an accepted connection: detects its protocol, performs its TLS handshake, and moves it to
+//! the thread that serves it.
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bitacora_admission::{Permit, Tenant};
+use bitacora_os::lock;
+use bitacora_security::accept;
+use bitacora_security::secret::KeyId;
+use bitacora_tasks::OnError;
+use bitacora_telemetry::GaugeGuard;
+use futures_util::future::poll_immediate;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout};
+
+use super::{Connection, LINGER, Server, log_connection_error};
+use crate::api::common::auth::policy::ConnectionTrust;
+use crate::api::server::threads::{self, Preface};
+use crate::api::server::timeouts::{Socket, TimeoutStream};
+
+/// A connection in the list of open ones, until this is dropped.
+pub(super) struct ConnectionGuard {
+    pub id: u64,
+    pub connection: Arc<Connection>,
+    pub server: Server,
+    pub _held: ([Permit; 2], GaugeGuard),
+}
+
+impl Drop for ConnectionGuard {
+    fn drop(&mut self) {
+        lock(&self.server.open).remove(&self.id);
+        if self.connection.is_peer.load(Ordering::Relaxed) {
+            self.server.peer_disconnects.send_modify(|count| *count = count.wrapping_add(1));
+        }
+    }
+}
+
+impl ConnectionGuard {
+    /// Serves the connection until it ends, on another thread if there is one for it.
+    pub(super) async fn run(self, stream: TcpStream) -> io::Result<()> {
+        // Small responses must not wait in the kernel.
+        let _ = stream.set_nodelay(true);
+        let thread = self.server.threads.for_connection(self.id);
+        let preface = self.peek_preface(&stream).await?;
+        if self.server.keyring.is_some() && preface == Preface::Tls {
+            return self.spawn_tls(stream);
+        }
+        if self.server.keyring.is_some() {
+            let _ = self.connection.trust.set(ConnectionTrust::from_plain_stream(&stream)?);
+        }
+        let mut socket = Socket::Plain(self.with_timeouts(stream));
+        let is_http2 = preface == Preface::Http2;
+        let Some(thread) = thread.filter(|_| preface != Preface::PeerMessage) else {
+            return self.serve(socket, is_http2).await;
+        };
+        let tasks = self.server.tasks.clone();
+        let serve = async move {
+            socket.move_to_current_runtime()?;
+            self.serve(socket, is_http2).await
+        };
+        tasks.spawn_on(&thread, "http-connection", OnError::Log, log_connection_error(serve));
+        Ok(())
+    }
+
+    fn with_timeouts(&self, stream: TcpStream) -> TimeoutStream {
+        TimeoutStream::new(stream, self.connection.progress.clone(), self.server.metrics.clone())
+    }
+
+    /// What the connection begins with (TH1).
+    async fn peek_preface(&self, stream: &TcpStream) -> io::Result<Preface> {
+        // All branches are cancel-safe: nothing is read yet.
+        tokio::select! {
+            preface = threads::peek_preface(stream) => preface,
+            error = self.evicted() => Err(error),
+            // SV2, for a client that sends nothing at all.
+            () = tokio::time::sleep(self.server.limits.header_timeout) => {
+                Err(io::Error::new(io::ErrorKind::TimedOut, "no request arrived"))
+            }
+            () = self.connection.close.notified() => {
+                if self.connection.is_overdue.load(Ordering::Relaxed) {
+                    return Err(io::ErrorKind::ConnectionAborted.into());
+                }
+                // Notifies again, because `serve` waits for this too.
+                self.connection.close.notify_one();
+                // A client that has just connected may be about to send a request.
+                let preface = timeout(LINGER, threads::peek_preface(stream)).await;
+                preface.unwrap_or(Ok(Preface::PeerMessage))
+            }
+        }
+    }
+
+    /// Performs the handshake on another thread (TH2). The messages of other nodes, and on a small
+    /// machine also the requests of clients, continue on the main thread.
+    fn spawn_tls(self, stream: TcpStream) -> io::Result<()> {
+        let (threads, tasks) = (self.server.threads.clone(), self.server.tasks.clone());
+        let Some(thread) = threads.for_handshakes() else {
+            return Err(io::Error::other("there is no thread for handshakes"));
+        };
+        let mut stream = self.with_timeouts(stream);
+        let home = tasks.clone();
+        let handshake = async move {
+            stream.move_to_current_runtime()?;
+            let (mut socket, key) = self.await_handshake(stream).await?;
+            let _ = self
+                .connection
+                .trust
+                .set(key.map_or(ConnectionTrust::Private, ConnectionTrust::Node));
+            if key.is_some() {
+                self.connection.client.account.identify(&Tenant::Node);
+            }
+            let thread = threads.for_connection(self.id).filter(|_| key.is_none());
+            let serve = async move {
+                socket.move_to_current_runtime()?;
+                let is_http2 = socket.negotiated_http2();
+                self.serve(socket, is_http2).await
+            };
+            match thread {
+                Some(thread) => {
+                    home.spawn_on(
+                        &thread,
+                        "http-connection",
+                        OnError::Log,
+                        log_connection_error(serve),
+                    );
+                }
+                None => home.spawn("http-connection", OnError::Log, log_connection_error(serve)),
+            }
+            Ok(())
+        };
+        tasks.spawn_on(&thread, "http-connection", OnError::Log, log_connection_error(handshake));
+        Ok(())
+    }
+
+    /// Performs the handshake. If the connection must end, it does so at once only if it is late
+    /// or evicted.
+    async fn await_handshake(&self, stream: TimeoutStream) -> io::Result<(Socket, Option<KeyId>)> {
+        let mut handshake = pin!(self.tls_handshake(stream));
+        let deadline = Instant::now() + self.server.limits.header_timeout;
+        let mut must_close = false;
+        let result = loop {
+            // All branches are cancel-safe: `handshake` is polled again.
+            tokio::select! {
+                result = handshake.as_mut() => break result,
+                error = self.evicted() => return Err(error),
+                () = tokio::time::sleep_until(deadline) => {
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
+                () = self.connection.close.notified() => {
+                    if self.connection.is_overdue.load(Ordering::Relaxed) {
+                        return Err(io::ErrorKind::ConnectionAborted.into());
+                    }
+                    must_close = true;
+                }
+            }
+        };
+        if must_close {
+            // `serve` waits for this too.
+            self.connection.close.notify_one();
+        }
+        result
+    }
+
+    async fn tls_handshake(&self, stream: TimeoutStream) -> io::Result<(Socket, Option<KeyId>)> {
+        let Some(keyring) = &self.server.keyring else {
+            return Err(io::ErrorKind::NotFound.into());
+        };
+        let local = stream.local_ip()?;
+        let hello = accept::read_client_hello(stream).await?;
+        let is_node = hello.claims_to_be_peer();
+        let mut finishing = pin!(hello.finish(keyring, local));
+        let permit = if is_node { None } else { self.server.handshakes.acquire().await.ok() };
+        // The first poll creates the certificate and the keys. Then the client has to respond.
+        let first_poll = poll_immediate(finishing.as_mut()).await;
+        // Other handshakes progress before the next client's turn.
+        tokio::task::yield_now().await;
+        drop(permit);
+        let (stream, key) = match first_poll {
+            Some(finished) => finished?,
+            None => finishing.await?,
+        };
+        Ok((Socket::Encrypted(Box::new(stream)), key))
+    }
+
+    async fn serve(&self, socket: Socket, is_http2: bool) -> io::Result<()> {
+        let (server, connection) = (&self.server, &self.connection);
+        let serve = async {
+            if is_http2 {
+                return Box::pin(server.serve_http2(socket, connection)).await;
+            }
+            server.serve(socket, connection).await.map_err(io::Error::other)
+        };
+        // Both branches are cancel-safe: the connection ends.
+        tokio::select! {
+            biased;
+            error = self.evicted() => Err(error),
+            result = serve => result,
+        }
+    }
+
+    /// SV1.
+    async fn evicted(&self) -> io::Error {
+        self.connection.client.account.evicted().await;
+        io::Error::new(io::ErrorKind::ConnectionAborted, "other clients need its resources")
+    }
+}
