@@ -41,7 +41,7 @@ python *ARGS:
 ci:
     .ci/run
 
-# Runs the slow tests, or only some jobs (`--list` names them). At most 90 minutes. Needs root.
+# Runs the slow tests, or only some jobs (`--list` names them). At most 105 minutes. Needs root.
 nightly *JOBS:
     .ci/night {{JOBS}}
 
