@@ -448,7 +448,10 @@ fn the_watches_of_all_streams_together_have_a_limit() {
     };
     assert!((0..399).find(is_refused).is_some());
     // The buffers of the last requests are free again, which is room for a few watches.
-    assert!((0..20).any(|_| watch(&mut second, &key, 0).cancel_reason.contains("too many")));
+    let refused = (0..20).map(|_| watch(&mut second, &key, 0)).find(|it| it.canceled);
+    // Either the watch or already its message finds no memory.
+    let reason = refused.unwrap().cancel_reason;
+    assert!(reason.contains("too many watches") || reason.contains("memory for"), "{reason}");
 }
 
 /// A raw HTTP/2 connection. A library would refuse to send these requests.
