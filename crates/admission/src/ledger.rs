@@ -6,7 +6,7 @@
 //! - LG2 A tenant is evicted by another one only if it holds clearly more.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,6 +61,11 @@ impl Amounts {
     fn change(&mut self, by: Self, op: fn(u64, u64) -> u64) {
         *self = Self { memory: op(self.memory, by.memory), sockets: op(self.sockets, by.sockets) };
     }
+
+    fn replace(&mut self, before: Self, after: Self) {
+        self.change(before, u64::saturating_sub);
+        self.change(after, u64::saturating_add);
+    }
 }
 
 /// The state of an account.
@@ -79,6 +84,47 @@ impl Entry {
     pub(crate) const fn held(&self, pool: Pool) -> u64 {
         self.held.get(pool)
     }
+
+    fn standing(&self) -> Standing {
+        let holds_any = self.held != Amounts::default();
+        Standing {
+            held: self.held,
+            idle_since: (holds_any && self.requests == 0).then_some(self.idle_since),
+            size: holds_any.then(|| Reverse(self.held.memory.max(1).ilog2())),
+        }
+    }
+}
+
+/// What an account contributes to the [`Holdings`] of its tenant.
+#[derive(Clone, Copy, Default)]
+struct Standing {
+    held: Amounts,
+    idle_since: Option<u64>,
+    /// The logarithm of its memory, which changes less often than the memory.
+    size: Option<Reverse<u32>>,
+}
+
+/// The accounts of a tenant that hold something, in the orders of their eviction.
+#[derive(Default)]
+struct Holdings {
+    held: Amounts,
+    idle: BTreeSet<(u64, u64)>,
+    by_size: BTreeSet<(Reverse<u32>, u64)>,
+}
+
+impl Holdings {
+    fn replace(&mut self, id: u64, before: Standing, after: Standing) {
+        fn rekey<K: Ord + Copy>(set: &mut BTreeSet<(K, u64)>, id: u64, keys: [Option<K>; 2]) {
+            let [before, after] = keys.map(|key| Some((key?, id)));
+            if before != after {
+                before.inspect(|key| _ = set.remove(key));
+                set.extend(after);
+            }
+        }
+        self.held.replace(before.held, after.held);
+        rekey(&mut self.idle, id, [before.idle_since, after.idle_since]);
+        rekey(&mut self.by_size, id, [before.size, after.size]);
+    }
 }
 
 /// The outcome of [`Ledger::make_room`].
@@ -93,7 +139,7 @@ pub(crate) enum Room {
 pub(crate) struct Ledger {
     capacity: Amounts,
     total: Amounts,
-    tenants: BTreeMap<Tenant, Amounts>,
+    tenants: BTreeMap<Tenant, Holdings>,
     accounts: BTreeMap<u64, Entry>,
     /// A logical clock, which also numbers the accounts.
     clock: u64,
@@ -139,30 +185,32 @@ impl Ledger {
     }
 
     pub(crate) fn begin_request(&mut self, id: u64) {
-        self.accounts.entry(id).and_modify(|it| it.requests = it.requests.saturating_add(1));
+        self.update(id, |entry| entry.requests = entry.requests.saturating_add(1));
     }
 
     pub(crate) fn end_request(&mut self, id: u64) {
         self.clock += 1;
-        let Some(entry) = self.accounts.get_mut(&id) else { return };
-        (entry.requests, entry.idle_since) = (entry.requests.saturating_sub(1), self.clock);
+        let now = self.clock;
+        self.update(id, |it| (it.requests, it.idle_since) = (it.requests.saturating_sub(1), now));
     }
 
     pub(crate) fn add(&mut self, id: u64, pool: Pool, amount: u64) {
-        self.change(id, Amounts::of(pool, amount), u64::saturating_add);
+        self.update(id, |it| it.held.change(Amounts::of(pool, amount), u64::saturating_add));
     }
 
     pub(crate) fn subtract(&mut self, id: u64, pool: Pool, amount: u64) {
-        self.change(id, Amounts::of(pool, amount), u64::saturating_sub);
+        self.update(id, |it| it.held.change(Amounts::of(pool, amount), u64::saturating_sub));
     }
 
-    fn change(&mut self, id: u64, by: Amounts, op: fn(u64, u64) -> u64) {
+    /// Changes an account that is not evicted, and keeps the totals current (LG1).
+    fn update(&mut self, id: u64, change: impl FnOnce(&mut Entry)) {
         let Some(entry) = self.accounts.get_mut(&id).filter(|it| !it.is_evicted) else { return };
-        entry.held.change(by, op);
-        self.total.change(by, op);
-        let held = self.tenants.entry(entry.tenant.clone()).or_default();
-        held.change(by, op);
-        if *held == Amounts::default() {
+        let before = entry.standing();
+        change(entry);
+        self.total.replace(before.held, entry.held);
+        let holdings = self.tenants.entry(entry.tenant.clone()).or_default();
+        holdings.replace(id, before, entry.standing());
+        if holdings.by_size.is_empty() {
             self.tenants.remove(&entry.tenant);
         }
     }
@@ -171,17 +219,15 @@ impl Ledger {
     pub(crate) fn transfer(&mut self, id: u64, tenant: &Tenant) {
         let Some(entry) = self.entry(id).filter(|entry| entry.tenant != *tenant) else { return };
         let held = entry.held;
-        self.change(id, held, u64::saturating_sub);
+        self.update(id, |entry| entry.held = Amounts::default());
         self.accounts.entry(id).and_modify(|entry| entry.tenant = tenant.clone());
-        self.change(id, held, u64::saturating_add);
+        self.update(id, |entry| entry.held = held);
     }
 
     /// Releases all that an account holds, and tells its connection to end.
     pub(crate) fn evict(&mut self, id: u64) {
-        let Some(held) = self.entry(id).map(|entry| entry.held) else { return };
-        self.change(id, held, u64::saturating_sub);
-        self.accounts.entry(id).and_modify(|entry| {
-            entry.is_evicted = true;
+        self.update(id, |entry| {
+            (entry.held, entry.is_evicted) = (Amounts::default(), true);
             entry.on_evicted.notify_waiters();
         });
     }
@@ -200,18 +246,15 @@ impl Ledger {
         // A higher class or a larger tenant may have caused the excess. Its removal is not the
         // task of this request.
         let (tenant, own_part) = (entry.tenant.clone(), excess.min(amount).max(1));
-        let (victim, plan) = match self.larger_tenant(&tenant, pool, amount) {
-            Some(larger) => (larger.clone(), self.plan(larger, pool, own_part, |_, _| true)),
+        let (victim, needed, spares_busy) = match self.larger_tenant(&tenant, pool, amount) {
+            Some(larger) => (larger.clone(), own_part, false),
             // New connections are anonymous, so others of their kind must not keep them out.
-            None if tenant == Tenant::Anonymous => {
-                (tenant.clone(), self.plan(&tenant, pool, own_part, |other, _| other != id))
-            }
-            None => {
-                let needed = if class == Class::Critical { own_part } else { excess };
-                let is_idle = |other, entry: &Entry| other != id && entry.requests == 0;
-                (tenant.clone(), self.plan(&tenant, pool, needed, is_idle))
-            }
+            None if tenant == Tenant::Anonymous => (tenant, own_part, false),
+            None if class == Class::Critical => (tenant, own_part, true),
+            None => (tenant, excess, true),
         };
+        let candidates = self.candidates(&victim, pool, spares_busy);
+        let plan = take_until(needed, candidates.filter(|(other, _)| *other != id));
         let Some(plan) = plan else { return Room::Unavailable };
         for id in plan {
             self.evict(id);
@@ -224,36 +267,29 @@ impl Ledger {
         let weigh = |tenant: &Tenant, held: u64| {
             held.saturating_mul(if *tenant == Tenant::Anonymous { ANONYMOUS_WEIGHT } else { 1 })
         };
-        let own = self.tenants.get(tenant).map_or(0, |held| held.get(pool));
+        let own = self.tenants.get(tenant).map_or(0, |it| it.held.get(pool));
         let own = weigh(tenant, own.saturating_add(amount));
         let clients = self.tenants.iter().filter(|(other, _)| **other != Tenant::Node);
-        let (load, largest) = clients.map(|(it, held)| (weigh(it, held.get(pool)), it)).max()?;
+        let (load, largest) = clients.map(|(it, all)| (weigh(it, all.held.get(pool)), it)).max()?;
         (load > own.saturating_add(own / 4)).then_some(largest)
     }
 
-    /// Accounts of a tenant that together hold `needed`; `None` if they hold less. The largest
-    /// come first, then idle ones, then those that were used least recently.
-    fn plan(
+    /// The accounts of a tenant in the order of their eviction, with what each holds. For a socket,
+    /// those that were idle longest come first; for memory, the largest ones.
+    fn candidates(
         &self,
         tenant: &Tenant,
         pool: Pool,
-        needed: u64,
-        may_evict: impl Fn(u64, &Entry) -> bool,
-    ) -> Option<Vec<u64>> {
-        let candidates = self.accounts.iter().filter(|(id, entry)| {
-            entry.held(pool) > 0 && may_evict(**id, entry) && entry.tenant == *tenant
-        });
-        let rank = |(id, entry): (&u64, &Entry)| {
-            (entry.held(pool), entry.requests == 0, Reverse(entry.idle_since), *id)
-        };
-        let mut candidates: BinaryHeap<_> = candidates.map(rank).collect();
-        let (mut plan, mut freed) = (Vec::new(), 0_u64);
-        while freed < needed {
-            let (held, _, _, id) = candidates.pop()?;
-            freed = freed.saturating_add(held);
-            plan.push(id);
-        }
-        Some(plan)
+        spares_busy: bool,
+    ) -> impl Iterator<Item = (u64, u64)> {
+        let holdings = self.tenants.get(tenant);
+        let idle_first = spares_busy || pool == Pool::Sockets;
+        let idle = holdings.filter(|_| idle_first).into_iter().flat_map(|it| &it.idle);
+        let others = holdings.filter(|_| !spares_busy).into_iter().flat_map(|it| &it.by_size);
+        let is_busy = |id: &u64| self.entry(*id).is_some_and(|entry| entry.requests > 0);
+        let others = others.map(|(_, id)| *id).filter(move |id| !idle_first || is_busy(id));
+        let ids = idle.map(|(_, id)| *id).chain(others);
+        ids.filter_map(move |id| Some((id, self.entry(id)?.held(pool))).filter(|it| it.1 > 0))
     }
 
     /// Records a request of this tenant.
@@ -281,4 +317,15 @@ impl Ledger {
             current.clear();
         }
     }
+}
+
+/// The first accounts that together hold `needed`; `None` if all of them hold less.
+fn take_until(needed: u64, mut accounts: impl Iterator<Item = (u64, u64)>) -> Option<Vec<u64>> {
+    let (mut plan, mut freed) = (Vec::new(), 0_u64);
+    while freed < needed {
+        let (id, held) = accounts.next()?;
+        freed = freed.saturating_add(held);
+        plan.push(id);
+    }
+    Some(plan)
 }

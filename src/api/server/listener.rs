@@ -74,6 +74,8 @@ const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// next request at once.
 pub(super) const LINGER: Duration = Duration::from_secs(1);
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
+/// How many connections are accepted before heartbeats and requests get a turn.
+const ACCEPT_BATCH: u64 = 16;
 /// Pause after `accept` has failed, for example because there are no file descriptors left.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
@@ -183,6 +185,9 @@ impl Server {
                 Ok((stream, _)) => {
                     next_id = next_id.wrapping_add(1);
                     self.admit(next_id, stream);
+                    if next_id.is_multiple_of(ACCEPT_BATCH) {
+                        tokio::task::yield_now().await;
+                    }
                 }
                 Err(error) => {
                     tracing::warn!(event = "accept_failed", %error, "cannot accept a connection");
