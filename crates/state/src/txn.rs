@@ -14,8 +14,8 @@ use crate::command::txn::{
 
 /// Maximum number of keys in all ranges of a transaction.
 const KEYS_MAX: usize = 10_000;
-/// Maximum number of keys that a transaction deletes by ranges.
-const DELETED_MAX: usize = 250_000;
+/// Maximum number of keys that a transaction deletes by ranges and by revoking leases.
+const DELETED_MAX: usize = if cfg!(test) { 12_000 } else { 250_000 };
 /// Maximum number of bytes that a transaction reads or compares.
 const READ_MAX_BYTES: usize = 2 << 20;
 /// Maximum length of a number with white space around it.
@@ -128,7 +128,7 @@ impl Executor<'_> {
                 let is_new = self.state.leases.grant(lease, Lease::new(self.source, *ttl_ms));
                 is_new.then_some(TxnOpResult::Granted { lease }).ok_or(TxnError::LeaseExists(lease))
             }
-            TxnOp::Revoke { lease, granted } => Ok(self.revoke(*lease, *granted)),
+            TxnOp::Revoke { lease, granted } => self.revoke(*lease, *granted),
             TxnOp::Add { key, amount } => self.add(key, *amount),
             TxnOp::Delete { keys } => self.delete(keys),
             TxnOp::Get { key } => {
@@ -157,29 +157,31 @@ impl Executor<'_> {
         Ok(TxnOpResult::Added { value })
     }
 
-    /// Removes all keys of the lease, however many there are: they go in one entry.
-    fn revoke(&mut self, lease: LeaseId, granted: Option<Index>) -> TxnOpResult {
+    fn revoke(&mut self, lease: LeaseId, granted: Option<Index>) -> Result<TxnOpResult, TxnError> {
         let found = self.state.lease(lease);
         if found.is_none_or(|found| granted.is_some_and(|granted| granted != found.granted)) {
-            return TxnOpResult::Revoked { keys: None };
+            return Ok(TxnOpResult::Revoked { keys: None });
         }
         let keys: Vec<Key> = self.state.lease_keys(lease).cloned().collect();
-        for key in &keys {
-            self.state.remove(self.source, key);
-        }
+        let count = self.remove_all(&keys)?;
         self.state.leases.remove(lease);
-        TxnOpResult::Revoked { keys: Some(keys.len() as u64) }
+        Ok(TxnOpResult::Revoked { keys: Some(count) })
     }
 
     fn delete(&mut self, keys: &KeyRange) -> Result<TxnOpResult, TxnError> {
-        let left = &mut self.deleted_left;
         let found = self.state.range(keys).map(|(key, _)| key.clone());
-        let found: Vec<Key> = found.take(left.saturating_add(1)).collect();
-        *left = left.checked_sub(found.len()).ok_or(TxnError::TooManyKeys(DELETED_MAX))?;
-        for key in &found {
+        let found: Vec<Key> = found.take(self.deleted_left.saturating_add(1)).collect();
+        Ok(TxnOpResult::Deleted { count: self.remove_all(&found)? })
+    }
+
+    /// Returns the number of keys.
+    fn remove_all(&mut self, keys: &[Key]) -> Result<u64, TxnError> {
+        let left = self.deleted_left.checked_sub(keys.len());
+        self.deleted_left = left.ok_or(TxnError::TooManyKeys(DELETED_MAX))?;
+        for key in keys {
             self.state.remove(self.source, key);
         }
-        Ok(TxnOpResult::Deleted { count: found.len() as u64 })
+        Ok(keys.len() as u64)
     }
 
     fn list(&mut self, keys: &KeyRange, limit: u32) -> Result<TxnOpResult, TxnError> {
