@@ -76,6 +76,15 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
     }
     let (cgroup, machine) = (process::cgroup_memory_limit_bytes(), process::machine_memory_bytes());
     config.divide_memory(memory_max_bytes(config.limits.memory_max_bytes, cgroup, machine));
+    if let Some(available) = cgroup.or(machine).filter(|it| *it < config.limits.memory_max_bytes) {
+        tracing::warn!(
+            event = "little_memory",
+            "memory_max_bytes is {} MiB, but this process can get only {} MiB. Under load it may \
+             be killed. Lower the option, or give the node more memory",
+            config.limits.memory_max_bytes >> 20,
+            available >> 20,
+        );
+    }
     let stop = async {
         match signal::wait_for_stop_signal().await {
             Ok(received) => {

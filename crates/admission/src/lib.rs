@@ -49,7 +49,7 @@ pub struct Capacity {
 
 /// A tenant has used up its share of a resource. Nothing was done, and a retry may succeed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this client's share of the node's {} is in use", describe(*.0))]
+#[error("this tenant's share of the node's {} is in use", describe(*.0))]
 pub struct Exhausted(pub Resource);
 
 /// A resource that was scarce: the node has refused a request or closed a connection.
