@@ -291,6 +291,7 @@ impl Node {
             cluster_id = %identity.cluster,
             raft_id = identity.node.get(),
             listen = %listen,
+            memory_max_bytes = self.config.limits.memory_max_bytes,
             "the node is ready"
         );
         if let (true, Bootstrap::Join(urls) | Bootstrap::Static { join_urls: urls, .. }) =
@@ -312,6 +313,7 @@ impl Node {
         let (os, limits) = (self.os.clone(), &self.config.limits);
         let store =
             Store::new(consensus.clone(), os, limits, self.metrics.clone(), self.tasks.clone());
+        store.spawn_subscription_task(&self.tasks);
         store.spawn_lease_expiry_task(&self.tasks);
         store.spawn_token_expiry_task(&self.tasks);
         store.spawn_backup_task(&self.config.backups, &self.tasks);

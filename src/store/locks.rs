@@ -8,7 +8,6 @@
 //! - The index at which a key was created grows from one owner to the next. Other systems can
 //!   refuse an index that is smaller than one they have already seen.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_state::command::txn::{
@@ -27,9 +26,6 @@ const COMPACTED_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The queue is read again after this time. The owner may have taken its key out of its lease, and
 /// then the end of the lease changes no key.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// How many of all waiting clients may poll the changes in a millisecond. This leaves time for
-/// other requests.
-const POLLS_PER_MS: usize = 10;
 /// How long a client without a lease of its own stays in the queue after its node has died.
 const WAITER_TTL: Duration = Duration::from_secs(10);
 /// Maximum keys below the name of a lock. Other requests wait while the leader reads these keys.
@@ -248,16 +244,16 @@ impl Store {
         name: &[u8],
         own: Index,
         mut to_leave: usize,
-        mut next: Index,
+        next: Index,
     ) {
-        let (lock_key_range, mut applied, waiter) =
-            (lock_key_range(name), self.watch_applied(), self.inner.lock_waiters.clone());
-        // A write wakes all clients that wait. The more there are, the less often each one polls.
-        let pause = Duration::from_millis((Arc::strong_count(&waiter) / POLLS_PER_MS) as u64);
+        let keys = lock_key_range(name);
+        let mut subscriber = self.subscribe(keys.clone(), next);
         let created = |entry: &Option<KeyEntry>| Some(entry.as_ref()?.metadata().create_index);
-        while to_leave > 0 && applied.wait_for(|applied| *applied >= Some(next)).await.is_ok() {
-            sleep(pause).await;
-            let Ok((changes, then)) = self.changes(next, &lock_key_range) else {
+        while to_leave > 0 {
+            subscriber.wait_until_ready().await;
+            let Some((id, from)) = subscriber.take_ready() else { continue };
+            sleep(subscriber.read_interval(id)).await;
+            let Ok((changes, next)) = self.changes(from, &keys) else {
                 return sleep(COMPACTED_RETRY_DELAY).await;
             };
             for change in changes {
@@ -268,7 +264,7 @@ impl Store {
                     _ => {}
                 }
             }
-            next = then;
+            subscriber.resume(id, next);
         }
     }
 

@@ -17,6 +17,7 @@ mod leases;
 mod locks;
 mod members;
 mod read;
+mod subscriptions;
 mod tokens;
 mod write;
 
@@ -43,6 +44,7 @@ pub use self::members::{
     TransferError,
 };
 pub use self::read::{Consistency, ListPage, LogPage, ReadOutput};
+pub use self::subscriptions::{Subscriber, SubscriptionId, Topic};
 pub use self::write::{Acks, Receipt, WriteOptions, rejection_error};
 pub use bitacora_consensus::archive::backup::Backup;
 pub use bitacora_consensus::followers::{
@@ -51,9 +53,10 @@ pub use bitacora_consensus::followers::{
 pub use bitacora_consensus::raft::{Ack, Activity, EntryKind, LogEntry, WriteTimeline};
 pub use bitacora_consensus::transcript::Event;
 pub use bitacora_consensus::{Member, Members, Role, Status};
-pub use bitacora_state::{KeyChange, StateView, Token, UNSORTED_MAX};
+pub use bitacora_state::{KeyChange, StateView, Token};
 
 use self::leases::LeaseDeadlines;
+use self::subscriptions::Registry;
 
 /// What a node offers to clients. Clones share one store.
 #[derive(Clone)]
@@ -71,8 +74,7 @@ struct Inner {
     metrics: Arc<Metrics>,
     me: NodeName,
     leases: Mutex<LeaseDeadlines>,
-    /// Each client that waits for a lock has a clone.
-    lock_waiters: Arc<()>,
+    subscriptions: Mutex<Registry>,
 }
 
 /// Which node serves a request that needs the leader.
@@ -118,7 +120,7 @@ impl Store {
             metrics,
             me,
             leases,
-            lock_waiters: Arc::default(),
+            subscriptions: Mutex::default(),
         };
         Self { inner: Arc::new(inner) }
     }

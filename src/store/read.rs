@@ -190,8 +190,7 @@ impl Store {
         self.state_view(consistency).map(list)
     }
 
-    /// Lists keys of a range as they were after the entry `at`, which must be applied here. Takes
-    /// time for each change since then.
+    /// Lists keys of a range as they were after the entry `at`, which must be applied here.
     ///
     /// # Errors
     /// [`StoreError::ChangesForgotten`].
@@ -277,8 +276,7 @@ impl Store {
         )?)
     }
 
-    /// The newest changes of a key, or the newest ones before the entry `before`. Takes time for
-    /// each change of any key.
+    /// The newest changes of a key, or the newest ones before the entry `before`.
     pub fn history(&self, key: &Key, before: Option<Index>, limit: usize) -> History {
         let view = self.inner.consensus.raft.view();
         let end = before.unwrap_or(Index::new(u64::MAX));
@@ -290,7 +288,7 @@ impl Store {
                 history.next_before = history.changes.last().map(|last| last.index);
                 break;
             }
-            bytes = bytes.saturating_add(change.value_bytes());
+            bytes = bytes.saturating_add(change.content_bytes());
             history.changes.push(change.clone());
         }
         history

@@ -153,7 +153,7 @@ fn a_watch_starts_at_the_requested_revision_or_is_canceled_if_it_is_compacted() 
 
     let short_history = Cluster::start(1, &support::cluster::LEAST_MEMORY);
     let node = &short_history.nodes[0];
-    for number in 0..9 {
+    for number in 0..24 {
         node.send(&put(format!("/v1/kv/{number}"), "x".repeat(1_000_000))).expect_status(200);
         node.send(&put(format!("/v1/kv/{number}"), "y")).expect_status(200);
     }

@@ -5,9 +5,10 @@ use std::net::TcpStream;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use bitacora::api::etcd::proto::request_op::Request::{RequestRange, RequestTxn};
 use bitacora::api::etcd::proto::{
     CampaignRequest, Empty, HeaderResponse, LeaseGrantRequest, LeaseGrantResponse, LockResponse,
-    RangeRequest, RangeResponse, UnlockRequest,
+    RangeRequest, RangeResponse, RequestOp, TxnRequest, UnlockRequest,
 };
 use serde_json::{Value as Json, json};
 
@@ -188,4 +189,35 @@ fn a_large_range_is_complete_in_both_encodings_and_a_heavy_entry_is_applied() {
     node.send(&post("/v1/txn", fails.to_string())).expect_status(404);
     assert_eq!(node.send(&post("/v3/kv/deleterange", all)).field("deleted"), "9000");
     assert_eq!(node.send(&get("/v1/kv")).field("count"), 0);
+}
+
+#[test]
+fn a_long_read_pays_for_the_old_values_that_it_keeps() {
+    let (cluster, app, evil) = start(&LEAST_MEMORY);
+    let node = &cluster.nodes[0];
+    for batch in 0..15 {
+        let pair = |number| (format!("evil/{batch}/{number}"), json!(""));
+        let pairs = Json::Object((0..4000).map(pair).collect());
+        node.send(&post("/write", pairs.to_string())).expect_status(200);
+    }
+    let (key, range_end) = (b"evil/".to_vec(), b"evil0".to_vec());
+    let count =
+        RequestRange(RangeRequest { key, range_end, count_only: true, ..Default::default() });
+    let repeat = |request, times| TxnRequest {
+        success: vec![RequestOp { request: Some(request) }; times],
+        ..Default::default()
+    };
+    let txn = serde_json::to_string(&repeat(RequestTxn(repeat(count, 60)), 60)).unwrap();
+    let mut read = Connection::open(node.port).unwrap();
+    read.send(&post("/v3/kv/txn?timeout=60s", txn).token(&evil).encode()).unwrap();
+    let response = std::thread::scope(|scope| {
+        let reader = scope.spawn(|| read.read_head().ok());
+        while !reader.is_finished() {
+            node.send(&put("/v1/kv/app/hot", vec![1; 500_000]).token(&app)).expect_status(200);
+        }
+        reader.join().unwrap()
+    });
+    // The node refuses the read, or closes its connection to make room for a put.
+    assert!(response.is_none_or(|response| response.status == 503));
+    wait_until_shed(node, "token:evil");
 }

@@ -138,23 +138,38 @@ fn historical_reads_work_on_every_node_after_a_snapshot_and_restart() {
 fn compacted_history_returns_410_with_the_first_available_index() {
     let cluster = Cluster::start(1, &support::cluster::LEAST_MEMORY);
     let node = &cluster.nodes[0];
-    // The old values of one entry exceed the whole history.
-    for number in 0..9 {
-        node.send(&put(format!("/v1/kv/big/{number}"), vec![7; 1 << 20])).expect_status(200);
-    }
-    let txn = json!({"then": [{"op": "delete", "prefix": "big/"}, {"key": "a", "value": "1"}]});
-    let written = node.send(&post("/v1/txn", txn.to_string())).expect_status(200);
+    let written = node.send(&put("/v1/kv/a", "1")).expect_status(200);
     let index = written.field("index").as_u64().unwrap();
+    // The old values exceed the history.
+    for _ in 0..24 {
+        node.send(&put("/v1/kv/big", vec![7; 1 << 20])).expect_status(200);
+    }
     let gone = node.send(&get(format!("/v1/watch?from={index}"))).expect_status(410);
-    assert_eq!(
-        (gone.code().as_str(), gone.field("first_index")),
-        ("changes_forgotten", json!(index + 1))
-    );
-    node.send(&get(format!("/v1/kv/a?at={}", index - 1))).expect_status(410);
-    assert_eq!(node.send(&get(format!("/v1/kv/a?at={index}"))).expect_status(200).text(), "1");
+    assert_eq!(gone.code(), "changes_forgotten");
+    let first = gone.field("first_index").as_u64().unwrap();
+    node.send(&get(format!("/v1/kv/a?at={}", first - 2))).expect_status(410);
+    let oldest = node.send(&get(format!("/v1/kv/a?at={}", first - 1)));
+    assert_eq!(oldest.expect_status(200).text(), "1");
     let history = node.send(&get("/v1/history/a")).expect_status(200);
     assert_eq!(history.field("changes"), json!([]));
-    assert_eq!(history.field("complete_from"), json!(index + 1));
+    assert_eq!(history.field("complete_from"), json!(first));
+}
+
+#[test]
+fn a_first_state_of_several_pages_is_sent_once() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let pairs = Json::Object((0..1500).map(|number| (format!("k{number}"), json!(""))).collect());
+    node.send(&post("/write", pairs.to_string())).expect_status(200);
+    let mut tails = [(); 2].map(|()| JsonStream::get(node.port, "/v1/watch?state=true", false));
+    for tail in tails.iter_mut().flatten() {
+        let pages = [(); 2].map(|()| next_event(tail)["state"].as_array().unwrap().len());
+        assert_eq!(pages, [1000, 500]);
+    }
+    node.send(&put("/v1/kv/a", "1")).expect_status(200);
+    for tail in tails {
+        assert_eq!(changes(&next_event(&mut tail.unwrap())), [("a", "1")]);
+    }
 }
 
 #[test]

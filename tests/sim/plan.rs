@@ -212,7 +212,7 @@ impl Plan {
             fault_duration,
             faults: FaultWeights(faults),
             snapshot_decode_time: ms([0, 0, 2_000, 30_000][random.random_range(0..4)]),
-            changes_max_bytes: [10_000, 100_000, 1 << 28][random.random_range(0..3)],
+            changes_max_bytes: [60_000, 200_000, 1 << 28][random.random_range(0..3)],
             // Enough for the other clients: their keys grow by less than 200 bytes per second.
             state_max_bytes: match seed % 4 {
                 0 => 20_000 + 250 * fault_duration.as_secs(),

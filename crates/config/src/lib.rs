@@ -81,7 +81,7 @@ impl Config {
         self.limits.state_max_bytes = total_bytes / 4;
         self.limits.requests_max_bytes = total_bytes / 5;
         self.limits.backlog_max_bytes = limits.backlog_max_bytes.min(total_bytes / 16);
-        self.log.changes_max_bytes = log.changes_max_bytes.min(total_bytes / 8);
+        self.log.changes_max_bytes = total_bytes / 16 * 5;
         self.log.cache_bytes = log.cache_bytes.min(total_bytes / 32);
     }
 
@@ -196,8 +196,9 @@ pub struct LogConfig {
     /// `log_keep_entries`.
     pub keep_entries: u64,
     pub disk_reserve_bytes: u64,
-    /// The history, a part of `memory_max_bytes`.
+    /// The state and the history together, a part of `memory_max_bytes`.
     pub changes_max_bytes: u64,
+    pub history_max_age: Duration,
 }
 
 /// Limits for clients.
@@ -315,7 +316,8 @@ impl Default for LogConfig {
             snapshot_log_bytes: 256 << 20,
             keep_entries: 100_000,
             disk_reserve_bytes: 64 << 20,
-            changes_max_bytes: 256 << 20,
+            changes_max_bytes: 1280 << 20,
+            history_max_age: Duration::from_hours(7 * 24),
         }
     }
 }

@@ -211,10 +211,15 @@ pub const OPTIONS: &[OptionSpec] = &[
         "Maximum size of a client's request body. It is also limited to 4 % of memory_max_bytes."),
     row("memory_max_bytes", "0", "bytes",
         Number(0, u64::MAX, |draft, n| draft.limits.memory_max_bytes = n),
-        "Memory of this node. Keys and values may take a quarter of it, with 192 bytes more for \
-         each key and lease; then writes are refused with 507 until keys are deleted. Connections \
-         and requests may take a fifth, and the history an eighth, up to 256 MiB. 0: the \
-         memory limit of the node's cgroup, or without one 30 % of the machine's memory."),
+        "Memory of this node, at least 64 MiB. Keys and values may take a quarter of it, with 192 \
+         bytes more for each key and lease; then writes are refused with 507 until keys are \
+         deleted. The history uses what they leave free. Connections and requests may take a \
+         fifth. 0: the memory limit of the node's cgroup, or without one 30 % of the machine's \
+         memory."),
+    row("history_max_age_ms", "604800000", "milliseconds",
+        Number(1, u64::MAX, |draft, n| draft.log.history_max_age = ms(n)),
+        "Older changes are removed from the history, except for the newest 1000. If memory is \
+         short, younger ones are removed too."),
     row("http_threads", "0", "threads", Number(0, 64, |draft, n| draft.http_threads = n),
         "Number of threads that serve client connections. 0: the number of cores minus two; \
          with one or two cores, the main thread serves all connections."),

@@ -7,6 +7,7 @@ use bitacora_os::Os;
 use bitacora_os::disk::DiskHealth;
 use bitacora_peer::Transport;
 use bitacora_peer::envelope::NodeIdentity;
+use bitacora_state::HistoryLimit;
 use bitacora_tasks::Tasks;
 use bitacora_telemetry::Metrics;
 use bitacora_types::NodeName;
@@ -20,7 +21,7 @@ pub(crate) struct Context {
     pub(crate) me: NodeIdentity,
     pub(crate) name: NodeName,
     pub(crate) timing: TimingConfig,
-    pub(crate) changes_max_bytes: u64,
+    pub(crate) history: HistoryLimit,
     pub(crate) os: Os,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) tasks: Tasks,
@@ -65,7 +66,7 @@ pub(crate) mod tests {
             me: NodeIdentity { cluster: ClusterId::from_bytes([1; 16]), node: RaftId::new(1) },
             name: "node1".parse().unwrap(),
             timing: TimingConfig::default(),
-            changes_max_bytes: 1 << 20,
+            history: HistoryLimit::of_bytes(1 << 20),
             os: Os::system(),
             transport: Arc::new(NoPeers),
             tasks: Tasks::new(),

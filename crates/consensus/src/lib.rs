@@ -50,10 +50,11 @@ use bitacora_peer::envelope::NodeIdentity;
 use bitacora_peer::{
     BoxFuture, Handler, MESSAGE_MAX_BYTES, Message, Refusal, RefusalReason, Rpc, Transport,
 };
+use bitacora_state::HistoryLimit;
 use bitacora_state::command::{self, Outcome, Proposal};
 use bitacora_tasks::Tasks;
 use bitacora_telemetry::{Metrics, TraceContext};
-use bitacora_types::{Position, RaftId};
+use bitacora_types::{Position, RaftId, whole_ms};
 use bytes::Bytes;
 use tokio::time::Instant;
 
@@ -127,7 +128,10 @@ impl Consensus {
             me: NodeIdentity { cluster: identity.cluster, node: identity.node },
             name: identity.name.clone(),
             timing: config.timing,
-            changes_max_bytes: config.log.changes_max_bytes,
+            history: HistoryLimit {
+                total_bytes: config.log.changes_max_bytes,
+                max_age_ms: whole_ms(config.log.history_max_age),
+            },
             os: parts.os,
             transport: parts.transport,
             tasks: parts.tasks,

@@ -6,21 +6,32 @@
 //! - KC1 The changes are ordered by index. An entry has at most one change of each key. Up to
 //!   [`UNSORTED_MAX`] changes of an entry are in the order in which they were made. Otherwise they
 //!   are in the order of their keys.
-//! - KC2 No change from `complete_from` on is missing. An entry is kept or evicted as a whole.
+//! - KC2 No change from `complete_from` on is missing. The list may begin with a rest of
+//!   the entry before it.
+//! - KC3 The index by key has exactly the changes of the list.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
-use std::ops::Range;
+use std::iter::Peekable;
+use std::ops::Bound::{Included, Unbounded};
+use std::ops::{Bound, Range};
 
-use bitacora_types::{Index, Key, KeyEntry};
-use imbl::Vector;
+use bitacora_types::{Index, KEY_MAX_BYTES, Key, KeyEntry};
+use imbl::{OrdSet, Vector};
 
-/// Memory of a change, besides its key and its former value: 56 bytes in the list, 64 before the
-/// former value in its buffer, and what the allocator adds. The state, or the next change, shares
-/// the new value.
-const CHANGE_OVERHEAD_BYTES: u64 = 192;
+use crate::command::txn::KeyRange;
 
-/// More changes of one entry are sorted by key, so that each watch finds its own quickly.
-pub const UNSORTED_MAX: usize = 256;
+/// Memory of a change, besides its key and its former value: 56 bytes in the list, 64 in the index,
+/// 64 before the former value in its buffer, and what the allocator adds. The state, or the next
+/// change, shares the new value.
+const CHANGE_OVERHEAD_BYTES: u64 = 256;
+
+/// More changes of one entry are sorted by key, which finds the duplicates among them.
+const UNSORTED_MAX: usize = 256;
+/// A search in the index takes about as long as this many steps.
+const STEPS_PER_SEEK: usize = if cfg!(test) { 2 } else { 16 };
+/// However large the state is, the history may use its limit divided by this.
+const RESERVED_DIVISOR: u64 = 10;
 
 /// A compaction keeps this number of changes, because some watches may not have sent them yet.
 const RETAINED_MIN: usize = if cfg!(test) { 2 } else { 1000 };
@@ -44,10 +55,11 @@ pub struct KeyChange {
 }
 
 impl KeyChange {
-    /// Sum of the lengths of both values.
-    pub fn value_bytes(&self) -> usize {
+    /// Sum of the lengths of the key and of both values.
+    pub fn content_bytes(&self) -> usize {
         let both = [&self.before, &self.after].into_iter().flatten();
-        both.map(|entry| entry.value().stored_bytes().len()).sum()
+        let values = both.map(|entry| entry.value().stored_bytes().len());
+        values.chain([self.key.as_bytes().len()]).sum()
     }
 
     /// Estimated memory usage.
@@ -59,15 +71,45 @@ impl KeyChange {
     }
 }
 
+/// How much history a node keeps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HistoryLimit {
+    /// The memory of the state and the history together. The history gets what is free, and at
+    /// least a tenth.
+    pub total_bytes: u64,
+    /// Older changes are removed like compacted ones, by the clocks in the entries.
+    pub max_age_ms: u64,
+}
+
+impl HistoryLimit {
+    /// A limit on memory alone.
+    pub const fn of_bytes(total_bytes: u64) -> Self {
+        Self { total_bytes, max_age_ms: u64::MAX }
+    }
+
+    /// The memory of the history beside a state of this size.
+    pub(super) fn free_bytes(self, state_bytes: u64) -> u64 {
+        self.total_bytes.saturating_sub(state_bytes).max(self.total_bytes / RESERVED_DIVISOR)
+    }
+}
+
+/// The number of a change: how many were added to the list before it.
+pub(super) type Sequence = u64;
+
 /// The recent changes. A clone shares its memory, as the map of keys does.
 #[derive(Debug, Clone)]
 pub(super) struct ChangeHistory {
     list: Vector<KeyChange>,
+    by_key: OrdSet<(Key, Sequence)>,
+    /// Of the first change in the list.
+    first: Sequence,
     complete_from: Index,
     /// Changes of the entry that is being applied.
     entry_changes: Vec<KeyChange>,
     bytes: u64,
-    max_bytes: u64,
+    /// The memory of all changes that were evicted.
+    evicted_bytes: u64,
+    pub(super) limit: HistoryLimit,
 }
 
 impl Default for ChangeHistory {
@@ -81,10 +123,13 @@ impl From<Index> for ChangeHistory {
     fn from(next: Index) -> Self {
         Self {
             list: Vector::new(),
+            by_key: OrdSet::new(),
+            first: 0,
             complete_from: next,
             entry_changes: Vec::new(),
             bytes: 0,
-            max_bytes: u64::MAX,
+            evicted_bytes: 0,
+            limit: HistoryLimit::of_bytes(u64::MAX),
         }
     }
 }
@@ -118,9 +163,11 @@ impl ChangeHistory {
         if from > next || !is_ordered || !is_within || !changes.iter().all(is_consistent) {
             return None;
         }
-        let list: Vector<_> = changes.into_iter().collect();
-        let bytes = list.iter().map(KeyChange::estimated_bytes).sum();
-        Some(Self { list, bytes, ..Self::from(from) })
+        let mut history = Self::from(from);
+        for change in changes {
+            history.append(change);
+        }
+        Some(history)
     }
 
     /// The first index from which no change is missing.
@@ -147,20 +194,61 @@ impl ChangeHistory {
         self.list.iter()
     }
 
-    /// The changes of a range of indexes.
-    pub(super) fn range(&self, range: Range<Index>) -> impl DoubleEndedIterator<Item = &KeyChange> {
-        let offset = |index: Index| {
-            let before = |change: &KeyChange| {
-                if change.index < index {
-                    std::cmp::Ordering::Less
-                } else {
-                    std::cmp::Ordering::Greater
-                }
-            };
-            self.list.binary_search_by(before).unwrap_or_else(|offset| offset)
+    pub(super) fn evicted_bytes(&self) -> u64 {
+        self.evicted_bytes
+    }
+
+    /// The number of the first change in the entry `index` or after it.
+    pub(super) fn sequence(&self, index: Index) -> Sequence {
+        let compare = |change: &KeyChange| change.index.cmp(&index).then(Ordering::Greater);
+        let offset = self.list.binary_search_by(compare).unwrap_or_else(|offset| offset);
+        self.first.saturating_add(offset as u64)
+    }
+
+    pub(super) fn get(&self, sequence: Sequence) -> Option<&KeyChange> {
+        self.list.get(usize::try_from(sequence.checked_sub(self.first)?).ok()?)
+    }
+
+    /// The changes from this one on.
+    pub(super) fn since(&self, from: Sequence) -> impl ExactSizeIterator<Item = &KeyChange> {
+        let start = usize::try_from(from.saturating_sub(self.first)).unwrap_or(usize::MAX);
+        self.list.focus().narrow(start.min(self.list.len())..).into_iter()
+    }
+
+    /// The changes of one key.
+    pub(super) fn of_key(
+        &self,
+        key: &Key,
+        Range { start, end }: Range<Sequence>,
+    ) -> impl DoubleEndedIterator<Item = Sequence> + use<'_> {
+        self.by_key.range((key.clone(), start)..(key.clone(), end)).map(|(_, sequence)| *sequence)
+    }
+
+    /// The keys of a range that have changes, in order, each with its first change from `from` on.
+    pub(super) fn first_changes(
+        &self,
+        keys: &KeyRange,
+        from: Sequence,
+    ) -> impl Iterator<Item = (&Key, Option<Sequence>)> {
+        let iter_from = |start: Bound<(Key, Sequence)>| self.by_key.range((start, Unbounded));
+        let seek = move |cursor: &mut Peekable<_>, target: (Key, Sequence)| {
+            let is_before = |it: &&(Key, Sequence)| **it < target;
+            if (0..STEPS_PER_SEEK).all(|_| cursor.next_if(is_before).is_some()) {
+                *cursor = iter_from(Included(target)).peekable();
+            }
         };
-        let (start, end) = (offset(range.start), offset(range.end));
-        self.list.focus().narrow(start..end.max(start)).into_iter()
+        // A bound may be empty, or longer than a key.
+        let start = Key::new(keys.start.get(..KEY_MAX_BYTES).unwrap_or(&keys.start));
+        let mut cursor = iter_from(start.map_or(Unbounded, |key| Included((key, 0)))).peekable();
+        let all = std::iter::from_fn(move || {
+            let (key, _) = *cursor.peek()?;
+            seek(&mut cursor, (key.clone(), from));
+            let first = cursor.next_if(|(other, _)| other == key).map(|(_, sequence)| *sequence);
+            seek(&mut cursor, (key.clone(), Sequence::MAX));
+            Some((key, first))
+        });
+        all.skip_while(|(key, _)| key.as_bytes() < keys.start.as_slice())
+            .take_while(|(key, _)| keys.contains(key))
     }
 
     /// Adds a change of the entry that is being applied.
@@ -168,9 +256,8 @@ impl ChangeHistory {
         self.entry_changes.push(change);
     }
 
-    /// Finishes an entry: merges the changes of each key (KC1), and evicts those before `compacted`
-    /// and those over the memory limit (KC2).
-    pub(super) fn finish_entry(&mut self, compacted: Index) {
+    /// Finishes an entry: merges the changes of each key (KC1).
+    pub(super) fn finish_entry(&mut self) {
         if self.entry_changes.len() > 1 && !can_stay_unsorted(&self.entry_changes) {
             self.entry_changes.sort_by(|one, other| one.key.cmp(&other.key));
             self.entry_changes.dedup_by(|next, kept| {
@@ -182,30 +269,36 @@ impl ChangeHistory {
             });
             self.entry_changes.retain(|change| change.before.is_some() || change.after.is_some());
         }
-        for change in self.entry_changes.drain(..) {
-            self.bytes = self.bytes.saturating_add(change.estimated_bytes());
-            self.list.push_back(change);
-        }
-        self.trim(compacted);
+        let mut changes = std::mem::take(&mut self.entry_changes);
+        changes.drain(..).for_each(|change| self.append(change));
+        changes.shrink_to(UNSORTED_MAX);
+        self.entry_changes = changes;
     }
 
-    /// Sets the memory that the changes may take.
-    pub(super) fn set_max_bytes(&mut self, max_bytes: u64) {
-        self.max_bytes = max_bytes;
-        self.trim(Index::default());
+    fn append(&mut self, change: KeyChange) {
+        self.bytes = self.bytes.saturating_add(change.estimated_bytes());
+        self.by_key.insert((change.key.clone(), self.first.saturating_add(self.len())));
+        self.list.push_back(change);
     }
 
-    fn trim(&mut self, compacted: Index) {
+    /// Evicts the changes that do not fit beside the state (KC2), and some of those that are before
+    /// `compacted` or too old.
+    pub(super) fn trim(&mut self, state_bytes: u64, compacted: Index, now_unix_ms: u64) {
+        let max_bytes = self.limit.free_bytes(state_bytes);
+        let expired_unix_ms = now_unix_ms.saturating_sub(self.limit.max_age_ms);
         let mut left = self.list.len().saturating_sub(RETAINED_MIN).min(TRIM_BATCH_MAX);
         while let Some(first) = self.list.front() {
-            let is_old = left > 0 && first.index < compacted;
-            let must_evict = self.bytes > self.max_bytes || first.index < self.complete_from;
-            if !is_old && !must_evict {
+            let is_old = first.index < compacted.max(self.complete_from)
+                || first.wall_unix_ms < expired_unix_ms;
+            if self.bytes <= max_bytes && !(is_old && left > 0) {
                 return;
             }
             left = left.saturating_sub(1);
             self.bytes = self.bytes.saturating_sub(first.estimated_bytes());
+            self.evicted_bytes = self.evicted_bytes.saturating_add(first.estimated_bytes());
             self.complete_from = first.index.next();
+            self.by_key.remove(&(first.key.clone(), self.first));
+            self.first = self.first.saturating_add(1);
             self.list.pop_front();
         }
     }

@@ -23,6 +23,8 @@ use crate::command::{Outcome, decode_outcome, encode_outcome};
 pub const DEDUP_WRITES_MAX: usize = 100_000;
 /// Maximum bytes of their long outcomes. Then the owner with the most bytes loses its oldest ones.
 const LONG_OUTCOMES_MAX_BYTES: u64 = 16 << 20;
+/// Memory of a record in both maps, besides its id and its outcome.
+const RECORD_OVERHEAD_BYTES: u64 = 384;
 /// Only transactions have longer outcomes: they return values, or name a key.
 const SHORT_OUTCOME_BYTES: usize = 32;
 /// WR3. Without an age, owners that no longer write would keep their share of the table for ever.
@@ -101,6 +103,11 @@ impl DedupTable {
     /// Sum of the lengths of all ids and outcomes.
     pub(super) fn content_bytes(&self) -> u64 {
         self.content_bytes
+    }
+
+    /// Estimated memory usage.
+    pub(super) fn estimated_bytes(&self) -> u64 {
+        (self.len as u64).saturating_mul(RECORD_OVERHEAD_BYTES).saturating_add(self.content_bytes)
     }
 
     pub(super) fn digest_sum(&self) -> u128 {

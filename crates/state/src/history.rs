@@ -1,13 +1,15 @@
 //! Historical reads: what changed since an index, what a key was before, and all keys of a range
 //! at an old index.
 
-use std::collections::BTreeMap;
-
 use bitacora_types::{Index, Key, KeyEntry};
+use itertools::{Either, EitherOrBoth, Itertools};
 
-use super::changes::{ChangeHistory, KeyChange};
+use super::changes::{ChangeHistory, HistoryLimit, KeyChange, Sequence};
 use super::kv::StateView;
 use crate::command::txn::KeyRange;
+
+/// Looking up a key in the index takes about as long as scanning this many changes.
+const SCANNED_PER_LOOKUP: usize = if cfg!(test) { 1 } else { 8 };
 
 /// The requested changes were compacted or evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,6 +29,12 @@ impl StateView {
         self.changes.len()
     }
 
+    /// The memory of all changes that were evicted, in bytes. An older view keeps the difference
+    /// allocated. The count starts again when a snapshot is loaded.
+    pub fn history_evicted_bytes(&self) -> u64 {
+        self.changes.evicted_bytes()
+    }
+
     /// The same view with an empty history.
     #[must_use]
     pub fn without_history(mut self) -> Self {
@@ -35,7 +43,7 @@ impl StateView {
     }
 
     /// The changes of a range of keys from the entry `from` on, and the index to continue at. Scans
-    /// `limit` changes, or finds `max_bytes` of values, and a few more so that no entry is split.
+    /// `limit` changes, or finds `max_bytes`, and a few more so that no entry is split.
     pub fn changes(
         &self,
         from: Index,
@@ -46,26 +54,60 @@ impl StateView {
         self.check_retained(from)?;
         let end = self.next_index().max(from);
         let (mut found, mut last, mut bytes) = (Vec::new(), from, 0_usize);
-        for (change, scanned) in self.changes.range(from..end).zip(0..) {
+        for (change, scanned) in self.candidates(self.changes.sequence(from), keys, limit).zip(0..)
+        {
             if (scanned >= limit || bytes >= max_bytes) && change.index != last {
                 return Ok((found, change.index));
             }
             last = change.index;
             if keys.contains(&change.key) {
-                bytes = bytes.saturating_add(change.value_bytes());
+                bytes = bytes.saturating_add(change.content_bytes());
                 found.push(change.clone());
             }
         }
         Ok((found, end))
     }
 
-    /// The changes of a key in entries before `end`, the newest first. Older ones may be evicted.
-    pub fn key_history(&self, key: &Key, end: Index) -> impl Iterator<Item = &KeyChange> {
-        self.changes.range(Index::default()..end).rev().filter(move |change| change.key == *key)
+    /// The changes from `from` on: only those of these keys if the index finds them in at most
+    /// `limit` steps and faster than a scan, or else all.
+    fn candidates(
+        &self,
+        from: Sequence,
+        keys: &KeyRange,
+        limit: usize,
+    ) -> impl Iterator<Item = &KeyChange> {
+        let all = self.changes.since(from);
+        let keys_max = limit.min(all.len() / SCANNED_PER_LOOKUP);
+        if keys_max == 0 {
+            return Either::Left(all);
+        }
+        let indexed = self.changes.first_changes(keys, from).take(keys_max.saturating_add(1));
+        let indexed: Vec<_> = indexed.collect();
+        if indexed.len() > keys_max {
+            return Either::Left(all);
+        }
+        let of_key = |(key, first)| Some(self.changes.of_key(key, first?..Sequence::MAX));
+        let merged = indexed.into_iter().filter_map(of_key).kmerge();
+        Either::Right(merged.filter_map(|sequence| self.changes.get(sequence)))
     }
 
-    /// The keys of a range as they were after the entry `index`, in order. Takes time for each
-    /// change since then.
+    /// All changes from the entry `from` on.
+    pub fn all_changes(
+        &self,
+        from: Index,
+    ) -> Result<impl Iterator<Item = &KeyChange>, HistoryCompacted> {
+        self.check_retained(from)?;
+        Ok(self.changes.since(self.changes.sequence(from)))
+    }
+
+    /// The changes of a key in entries before `end`, the newest first. Older ones may be evicted.
+    pub fn key_history(&self, key: &Key, end: Index) -> impl Iterator<Item = &KeyChange> {
+        let older = self.changes.of_key(key, 0..self.changes.sequence(end));
+        older.rev().filter_map(|sequence| self.changes.get(sequence))
+    }
+
+    /// The keys of a range as they were after the entry `index`, in order. Each key of the range in
+    /// the state or the history takes logarithmic time.
     pub fn range_at(
         &self,
         index: Index,
@@ -75,24 +117,11 @@ impl StateView {
             return Err(HistoryCompacted { complete_from: self.compacted_index });
         }
         self.check_retained(index.next())?;
-        let mut then: BTreeMap<&Key, Option<&KeyEntry>> = BTreeMap::new();
-        let since = self.changes.range(index.next()..self.next_index());
-        for change in since.filter(|change| keys.contains(&change.key)) {
-            then.entry(&change.key).or_insert(change.before.as_ref());
-        }
-        let (mut now, mut then) = (self.range(keys).peekable(), then.into_iter().peekable());
-        Ok(std::iter::from_fn(move || {
-            loop {
-                let Some((key, _)) = then.peek() else { return now.next() };
-                if let Some(unchanged) = now.next_if(|(other, _)| other < key) {
-                    return Some(unchanged);
-                }
-                let (key, entry) = then.next()?;
-                now.next_if(|(other, _)| *other == key);
-                if let Some(entry) = entry {
-                    return Some((key, entry));
-                }
-            }
+        let changed = self.changes.first_changes(keys, self.changes.sequence(index.next()));
+        let both = self.range(keys).merge_join_by(changed, |now, changed| now.0.cmp(changed.0));
+        Ok(both.filter_map(|both: EitherOrBoth<_, _>| match both.left_and_right() {
+            (_, Some((key, Some(first)))) => Some((key, self.changes.get(first)?.before.as_ref()?)),
+            (unchanged, _) => unchanged,
         }))
     }
 
@@ -102,7 +131,8 @@ impl StateView {
         if revision <= index {
             return revision;
         }
-        let before = self.changes.range(Index::default()..index.next()).next_back();
+        let before = self.changes.sequence(index.next()).checked_sub(1);
+        let before = before.and_then(|sequence| self.changes.get(sequence));
         let forgotten = || self.history_start().previous().filter(|last| *last <= index);
         before.map(|change| change.index).or_else(forgotten).unwrap_or(index)
     }
@@ -110,6 +140,16 @@ impl StateView {
     /// The index after the last applied entry.
     pub fn next_index(&self) -> Index {
         self.applied().map_or(Index::default(), |applied| applied.index.next())
+    }
+
+    /// The memory that the history cannot use: that of the state and of the recorded writes.
+    pub fn resident_bytes(&self) -> u64 {
+        self.estimated_bytes().saturating_add(self.writes.estimated_bytes())
+    }
+
+    pub(super) fn set_history_limit(&mut self, limit: HistoryLimit) {
+        self.changes.limit = limit;
+        self.changes.trim(self.resident_bytes(), Index::default(), 0);
     }
 
     fn check_retained(&self, from: Index) -> Result<(), HistoryCompacted> {

@@ -29,7 +29,7 @@ pub mod snapshot;
 mod tokens;
 mod txn;
 
-pub use self::changes::{KeyChange, UNSORTED_MAX};
+pub use self::changes::{HistoryLimit, KeyChange};
 pub use self::cost::BYTES_PER_COST_UNIT;
 pub use self::dedup::{DEDUP_WRITES_MAX, WriteRecord};
 pub use self::history::HistoryCompacted;
@@ -76,7 +76,9 @@ impl State {
         }
         let source = ChangeSource { index: at.index, wall_unix_ms, owner };
         let outcome = self.execute(source, command);
-        self.current.changes.finish_entry(self.current.compacted_index);
+        let state = &mut self.current;
+        state.changes.finish_entry();
+        state.changes.trim(state.resident_bytes(), state.compacted_index, wall_unix_ms);
         outcome
     }
 
@@ -85,9 +87,9 @@ impl State {
         self.current.tokens = Tokens::default();
     }
 
-    /// Limits the memory for recent changes, in bytes. There is no limit before the first call.
-    pub fn set_history_limit(&mut self, max_bytes: u64) {
-        self.current.changes.set_max_bytes(max_bytes);
+    /// Limits the history. There is no limit before the first call.
+    pub fn set_history_limit(&mut self, limit: HistoryLimit) {
+        self.current.set_history_limit(limit);
     }
 
     /// Returns a view that later entries do not change (S7). O(1).

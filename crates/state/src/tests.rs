@@ -257,7 +257,7 @@ fn a_snapshot_of_many_keys_is_read_as_the_same_state() {
 fn a_snapshot_whose_changes_contradict_its_keys_is_refused() {
     let set = put("k", "1", Precondition::None);
     let (mut removed, _) = run(&[set.clone(), delete("k", Precondition::None)]);
-    removed.set_history_limit(200);
+    removed.set_history_limit(HistoryLimit::of_bytes(300));
     let decode = |view: &StateView| snapshot::decode(&*snapshot_bytes(view, b""), u64::MAX);
     let view = removed.view();
     assert_eq!((view.history_len(), decode(&view).is_ok()), (1, true));
@@ -306,6 +306,25 @@ fn a_branch_checks_the_state_before_its_entry() {
     let did = |succeeded| TxnOpResult::Txn(TxnResult { succeeded, results: Vec::new() });
     let results = vec![TxnOpResult::Put { created: true }, did(true), did(false)];
     assert_eq!(outcomes, [Outcome::Txn(TxnResult { succeeded: true, results })]);
+}
+
+#[test]
+fn revoked_keys_count_as_deleted_ones() {
+    let leases = [1, 2].map(LeaseId::new);
+    let fill = |lease: Option<LeaseId>| {
+        let put = |number| TxnOp::Put {
+            key: key(&format!("{lease:?}{number}")),
+            value: value(""),
+            lease,
+        };
+        let ops = [TxnOp::Grant { lease, ttl_ms: 1 }].into_iter().chain((0..7000).map(put));
+        ops.collect::<Vec<_>>()
+    };
+    let revoke = leases.into_iter().flatten().map(|lease| TxnOp::Revoke { lease, granted: None });
+    let txns = [fill(leases[0]), fill(leases[1]), revoke.collect()];
+    let (state, outcomes) = run(&txns.map(|ops| Some(proposal(Command::Txn(ops.into())))));
+    assert_eq!(outcomes[2], Outcome::TxnFailed(TxnError::TooManyKeys(12_000)));
+    assert_eq!(state.current().len(), 14_000);
 }
 
 #[test]
@@ -779,7 +798,7 @@ fn owned(token: u64, name: &str, entry: Option<Proposal>) -> Option<Proposal> {
 #[test]
 fn thousands_of_changes_are_found_again_kc2() {
     let mut state = State::new();
-    state.set_history_limit(1 << 20);
+    state.set_history_limit(HistoryLimit::of_bytes(1 << 20));
     let mut seen = Vec::new();
     for index in 0..10_000 {
         let name = format!("key{}", index * 7 % 100);
@@ -794,6 +813,27 @@ fn thousands_of_changes_are_found_again_kc2() {
         let (found, next) = now.changes(Index::new(*index), &all, 64, usize::MAX).unwrap();
         let indexes = found.iter().map(|change| change.index.get());
         assert!(indexes.eq(*index..next.get()), "{index} to {next}");
+    }
+}
+
+#[test]
+fn the_history_gets_the_memory_that_is_free_and_ends_at_its_age() {
+    let mut state = State::new();
+    state.set_history_limit(HistoryLimit { total_bytes: 100_000, max_age_ms: 60_000 });
+    let mut write = |name: &str, length| {
+        let entry = put(name, &"v".repeat(length), Precondition::None);
+        let position = at(state.current().next_index().get());
+        state.apply(position, entry.map(|entry| Proposal { wall_unix_ms: 0, ..entry }));
+        state.current().history_len()
+    };
+    assert_eq!((0..200).map(|_| write("hot", 741)).max(), Some(99));
+    assert_eq!(write("large", 200_000), 10, "a tenth is reserved");
+    let start = state.current().history_start();
+    state.set_history_limit(HistoryLimit { total_bytes: u64::MAX, max_age_ms: 60_000 });
+    for (wall_unix_ms, evicted) in [(60_000, 0), (60_001, 1)] {
+        let entry = put("hot", "", Precondition::None).map(|it| Proposal { wall_unix_ms, ..it });
+        state.apply(at(state.current().next_index().get()), entry);
+        assert_eq!(state.current().history_start().get(), start.get() + evicted);
     }
 }
 
@@ -1188,6 +1228,9 @@ proptest! {
         for ((index, then), place) in (0..).map(Index::new).zip(&seen).zip(0_usize..) {
             let range: Vec<_> = now.range_at(index, &keys).unwrap().collect();
             prop_assert_eq!(range, then.range(&keys).collect::<Vec<_>>());
+            let matching = now.all_changes(index).unwrap().filter(|it| keys.contains(&it.key));
+            let (indexed, _) = now.changes(index, &keys, usize::MAX, usize::MAX).unwrap();
+            prop_assert!(matching.eq(&indexed), "KC3");
             let before = place.checked_sub(1).map(|place| &seen[place]);
             let (changes, next) = now.changes(index, &KeyRange::prefix(vec![]), 1, 1).unwrap();
             let changes: Vec<_> = changes.iter().filter(|change| change.index == index).collect();
@@ -1215,7 +1258,7 @@ proptest! {
     ) {
         let (whole, _) = run(&history);
         let (mut state, all) = (State::new(), KeyRange::prefix(vec![]));
-        state.set_history_limit(max_bytes);
+        state.set_history_limit(HistoryLimit::of_bytes(max_bytes));
         for (index, entry) in (0..).zip(&history) {
             state.apply(at(index), entry.clone());
         }
@@ -1269,7 +1312,7 @@ proptest! {
         }
         let bytes = snapshot_bytes(state.current(), b"");
         let decoded = snapshot::decode(&*bytes, max_bytes).unwrap().0;
-        state.set_history_limit(max_bytes);
+        state.set_history_limit(HistoryLimit::of_bytes(max_bytes));
         let changes = |view: &StateView| {
             let all = KeyRange::prefix(Vec::new());
             view.changes(view.history_start(), &all, usize::MAX, usize::MAX).unwrap()

@@ -112,7 +112,7 @@ pub struct FaultInjector {
 /// What concurrent requests share, so that they do not repeat each other's work.
 #[derive(Default)]
 pub(crate) struct Caches {
-    pub(crate) feeds: Arc<FeedCache>,
+    pub(crate) feeds: FeedCache,
     /// This node knows all tokens that clients had at this time. The request that queries the
     /// leader about an unknown token holds the lock meanwhile.
     pub(crate) tokens_synced_at: tokio::sync::Mutex<Option<Instant>>,
@@ -122,8 +122,7 @@ pub(crate) struct Caches {
     pub(crate) activity: Arc<tokio::sync::Mutex<Option<(Instant, Bytes)>>>,
 }
 
-/// The newest chunk of each feed name. A stream that continues at the same index sends it too. Each
-/// stream has a clone of the `Arc`.
+/// The newest chunk of each feed name. A stream that continues at the same index sends it too.
 pub(crate) type FeedCache = Mutex<BTreeMap<String, CachedChunk>>;
 
 /// A chunk that a stream has sent.

@@ -4,8 +4,8 @@
 //! partitioned for too long. Otherwise a client would assume that there is nothing new.
 
 use std::convert::Infallible;
+use std::ops::Range;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -21,16 +21,15 @@ use futures_util::{StreamExt, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use serde::Serialize;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::app::{CachedChunk, FeedCache};
+use super::app::CachedChunk;
 use super::auth::access::Access;
 use super::error::ApiError;
 use super::fields::to_json;
 use super::params::{self, Param, ParamKind, Params};
 use crate::api::App;
-use crate::store::{ErrorCode, KeyChange, Store, StoreError};
+use crate::store::{ErrorCode, KeyChange, Store, StoreError, Subscriber, SubscriptionId};
 
 /// `max_staleness=` of a stream. A node that is cut off gets no new entries.
 pub(crate) const MAX_STALENESS: Param = Param::new(
@@ -49,9 +48,6 @@ pub(crate) const RESUME_HEADERS: &[Param] = &[Param::new(
 const STALENESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a stream reports its staleness.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(5);
-/// How many chunks all streams of a node together may send in a millisecond. This leaves time for
-/// other requests: a chunk takes some 10 µs.
-const CHUNKS_PER_MS: usize = 10;
 /// A node caches the newest chunk of at most this many feeds.
 const CACHED_FEEDS_MAX: usize = 16;
 const CACHED_CHUNK_MAX_BYTES: usize = 512 << 10;
@@ -105,7 +101,7 @@ impl Framing {
 /// Output that is produced lazily as the client reads it.
 pub(crate) type Chunks = Box<dyn Iterator<Item = Bytes> + Send>;
 
-/// What a stream follows.
+/// Produces the output for the subscriptions of a stream.
 pub(crate) trait Feed: Send + 'static {
     /// The content type of the stream.
     fn content_type(&self) -> HeaderValue;
@@ -114,14 +110,24 @@ pub(crate) trait Feed: Send + 'static {
     /// cannot currently be shared.
     fn cache_key(&self) -> Option<&str>;
 
-    /// Whether the stream sends less often when the node has many streams.
+    /// Whether the stream sends less often when many streams follow the same keys.
     fn is_paced(&self) -> bool {
         true
     }
 
-    /// Waits for the client's next request, which `read` then handles. Cancel-safe.
+    /// Waits for the client's next request, which `respond` then handles. Cancel-safe.
     fn wait_for_request(&mut self) -> impl Future<Output = ()> + Send {
         std::future::pending()
+    }
+
+    /// Whether `respond` has something to do.
+    fn has_request(&self, _subscriber: &Subscriber) -> bool {
+        false
+    }
+
+    /// Produces output that the client has requested. It comes before further changes.
+    fn respond(&mut self, _subscriber: &mut Subscriber) -> Result<Option<Bytes>, StoreError> {
+        Ok(None)
     }
 
     /// Whether nothing more can come.
@@ -129,20 +135,17 @@ pub(crate) trait Feed: Send + 'static {
         false
     }
 
-    /// Whether there is something to read from `next` on.
-    fn has_pending(&self, next: Index, applied: Option<Index>) -> bool {
-        applied >= Some(next)
-    }
-
-    /// Reads from `next` on. Returns the chunks and the index to continue at.
+    /// Reads for a subscription from `from` on. Returns the chunks and the index to continue at;
+    /// `None` ends the subscription.
     fn read(
         &mut self,
-        next: Index,
-    ) -> impl Future<Output = Result<(Chunks, Index), StoreError>> + Send;
+        id: SubscriptionId,
+        from: Index,
+    ) -> impl Future<Output = Result<(Chunks, Option<Index>), StoreError>> + Send;
 
-    /// Reports that nothing is missing up to the index `upto`, and how old that may be. The age is
-    /// `None` if there is already more to read.
-    fn bookmark(&self, upto: Option<Index>, age: Option<Duration>) -> Option<Bytes>;
+    /// Reports up to which index nothing is missing, and how old that may be. The age is `None` if
+    /// there is already more to read.
+    fn bookmark(&self, subscriber: &Subscriber, age: Option<Duration>) -> Option<Bytes>;
 
     /// Whether staleness counts only from the start of the stream, even if the node is already
     /// partitioned. Such a stream also delays its first bookmark.
@@ -154,36 +157,32 @@ pub(crate) trait Feed: Send + 'static {
     fn error_frame(&self, error: StoreError) -> Frame<Bytes>;
 }
 
-/// Streams the first chunks, then the rest of `feed` from `next` on. Ends when the node's data is
-/// too stale or the token becomes invalid.
+/// Streams the first chunks, then what `feed` makes of the subscriptions. Ends when the node's
+/// data is too stale or the token becomes invalid.
 pub(crate) fn stream_response(
     app: &App,
     budget: Budget,
     feed: impl Feed,
-    (mut first, next): (Chunks, Index),
+    (mut first, subscriber): (Chunks, Subscriber),
     (max_staleness, access): (Duration, Access),
 ) -> Response {
     let content_type = feed.content_type();
-    let (store, stop, started) = (app.store.clone(), app.tasks.stop_token(), Instant::now());
+    let (stop, started) = (app.tasks.stop_token(), Instant::now());
     let last_bookmark = feed.has_grace_period().then_some(started);
-    let applied = store.watch_applied();
     let gauge = app.metrics.api.log_tails.increment_scoped();
     // The client may never read it.
     let first: Chunks = Box::new(first.next().map(|it| budget.hold(it)).into_iter().chain(first));
     let tail = FeedStream {
         feed,
         app: app.clone(),
-        store,
         stop,
-        cache: app.caches.feeds.clone(),
         budget,
-        applied,
-        next,
+        subscriber,
         max_staleness,
         access,
         started,
         last_bookmark,
-        is_up_to_date: false,
+        pause: Duration::ZERO,
     };
     let rest = stream::unfold(Some(tail), async |tail| tail?.next_frames().await);
     let first = stream::once(std::future::ready(into_frames(first)));
@@ -211,14 +210,19 @@ pub(crate) fn hold_changes(
     budget: &Budget,
     changes: &[KeyChange],
 ) -> impl FnOnce(Chunks) -> Chunks + use<> {
-    let bytes =
-        |it: &KeyChange| size_of::<KeyChange>() + it.key.as_bytes().len() + it.value_bytes();
+    let bytes = |it: &KeyChange| size_of::<KeyChange>() + it.content_bytes();
     let permit = budget.overdraw(changes.iter().map(bytes).sum());
     move |chunks| {
         Box::new(chunks.inspect(move |_| {
             let _permit = &permit;
         }))
     }
+}
+
+/// The last index up to which the only subscription has no unread changes. `None` while this node
+/// is behind its client, which may have seen later entries at another node.
+pub(crate) fn read_upto(store: &Store, subscriber: &Subscriber) -> Option<Index> {
+    subscriber.position(0).filter(|position| *position <= store.next_index())?.previous()
 }
 
 /// Takes [`MAX_STALENESS`].
@@ -247,28 +251,24 @@ pub(crate) fn resume_index(headers: &HeaderMap) -> Result<Option<Index>, ApiErro
 struct FeedStream<F> {
     feed: F,
     app: App,
-    store: Store,
     stop: StopToken,
-    cache: Arc<FeedCache>,
     budget: Budget,
-    applied: watch::Receiver<Option<Index>>,
-    /// The next index to send.
-    next: Index,
+    subscriber: Subscriber,
     max_staleness: Duration,
     access: Access,
     started: Instant,
     /// When the stream last reported its staleness.
     last_bookmark: Option<Instant>,
-    /// Whether the last chunk went up to the newest entry.
-    is_up_to_date: bool,
+    /// The interval of reads, if the last one went up to the newest entry.
+    pause: Duration,
 }
 
 impl<F: Feed> FeedStream<F> {
     /// Waits for the next output; `None` when the node stops. If no `FeedStream` comes with the
     /// output, the stream ends after it.
     async fn next_frames(mut self) -> Option<(Frames, Option<Self>)> {
-        let period_ms = (Arc::strong_count(&self.cache) / CHUNKS_PER_MS) as u64;
-        if period_ms > 0 && self.is_up_to_date && self.feed.is_paced() {
+        let period_ms = whole_ms(std::mem::take(&mut self.pause));
+        if period_ms > 0 && self.feed.is_paced() {
             // Streams begin at different times. So their periods do not end all at once.
             let over_ms = whole_ms(self.started.elapsed()) % period_ms;
             self.stop.sleep(Duration::from_millis(period_ms - over_ms)).await;
@@ -278,9 +278,9 @@ impl<F: Feed> FeedStream<F> {
             poll_immediate(pin!(self.feed.wait_for_request())).await;
             // A node that was never up to date gets the same time to catch up. The age is read
             // first: entries that are applied afterwards only make the state newer.
-            let age = self.store.staleness().unwrap_or_else(|| self.started.elapsed());
-            let applied = *self.applied.borrow();
-            let has_pending = self.feed.has_pending(self.next, applied);
+            let age = self.app.store.staleness().unwrap_or_else(|| self.started.elapsed());
+            let has_pending =
+                self.subscriber.caught_up_to().is_none() || self.feed.has_request(&self.subscriber);
             if let Err(error) = self.access.revalidate(&self.app) {
                 return Some((self.error_frames(error), None));
             }
@@ -290,32 +290,21 @@ impl<F: Feed> FeedStream<F> {
             if effective_age > self.max_staleness && !has_pending {
                 return Some((self.error_frames(StoreError::Stale { age }), None));
             }
-            let upto = self.next.previous();
-            // The client may have seen entries at another node that this node does not have yet.
-            if applied >= upto
-                && self
-                    .last_bookmark
-                    .is_none_or(|last_bookmark| last_bookmark.elapsed() >= BOOKMARK_INTERVAL)
-                && let Some(text) = self.feed.bookmark(upto, (!has_pending).then_some(age))
-            {
-                self.last_bookmark = Some(Instant::now());
+            if let Some(text) = self.due_bookmark((!has_pending).then_some(age)) {
                 return Some((into_frames(single_chunk(text)), Some(self)));
             }
             if has_pending {
-                return Some(match self.read().await {
-                    Ok(text) => (into_frames(text), Some(self)),
+                return Some(match self.produce().await {
+                    Ok(chunks) => (into_frames(chunks), Some(self)),
                     Err(error) => (self.error_frames(error), None),
                 });
             }
             if self.feed.is_finished() {
                 return None;
             }
-            let next = self.next;
             // All branches are cancel-safe.
             tokio::select! {
-                grown = self.applied.wait_for(|applied| *applied >= Some(next)) => {
-                    grown.ok()?;
-                }
+                () = self.subscriber.wait_until_ready() => {}
                 () = self.feed.wait_for_request() => {}
                 () = tokio::time::sleep(STALENESS_CHECK_INTERVAL) => {}
                 () = self.stop.wait_until_requested() => return None,
@@ -327,40 +316,72 @@ impl<F: Feed> FeedStream<F> {
         Box::new(std::iter::once(self.feed.error_frame(error)))
     }
 
-    /// Reads the next chunk, or takes it from the cache.
-    async fn read(&mut self) -> Result<Chunks, StoreError> {
-        // A read may find nothing to send, and then nothing else would yield.
-        tokio::task::yield_now().await;
-        self.budget.wait_for_memory().await;
-        let end_index = self.applied.borrow().map(Index::next);
-        // Whether another stream has cached the chunk that this stream needs.
-        let is_match = |text: &&CachedChunk| {
-            text.from == self.next && (text.is_full || Some(text.next) == end_index)
-        };
-        let cached = |name| lock(&self.cache).get(name).filter(is_match).cloned();
-        if let Some(text) = self.feed.cache_key().and_then(cached) {
-            (self.next, self.is_up_to_date) = (text.next, !text.is_full);
-            return Ok(Box::new(std::iter::once(text.bytes)));
+    fn due_bookmark(&mut self, age: Option<Duration>) -> Option<Bytes> {
+        if self.last_bookmark.is_some_and(|last| last.elapsed() < BOOKMARK_INTERVAL) {
+            return None;
         }
-        let (from, applied) = (self.next, *self.applied.borrow());
-        let (mut chunks, next) = self.feed.read(from).await?;
-        self.next = next;
-        // Compared with what was applied before the read: more may be applied since.
-        self.is_up_to_date = !self.feed.has_pending(next, applied);
+        let text = self.feed.bookmark(&self.subscriber, age);
+        if text.is_some() || age.is_some() {
+            self.last_bookmark = Some(Instant::now());
+        }
+        text
+    }
+
+    /// Serves a request, or else one ready subscription.
+    async fn produce(&mut self) -> Result<Chunks, StoreError> {
+        self.budget.wait_for_memory().await;
+        let mut chunks = no_chunks();
+        if self.feed.has_request(&self.subscriber) {
+            chunks = Box::new(self.feed.respond(&mut self.subscriber)?.into_iter());
+        } else if let Some((id, from)) = self.subscriber.take_ready() {
+            let end = self.app.store.next_index();
+            let next;
+            (chunks, next) = self.read(id, from..end).await?;
+            match next {
+                Some(next) => self.subscriber.resume(id, next),
+                None => self.subscriber.unsubscribe(id),
+            }
+            if next >= Some(end) {
+                self.pause = self.subscriber.read_interval(id);
+            }
+        }
+        let first = chunks.next();
+        if first.is_none() {
+            // Without output, nothing else would yield.
+            tokio::task::yield_now().await;
+        }
+        Ok(Box::new(first.into_iter().chain(chunks)))
+    }
+
+    /// Reads the first of these applied entries, or takes them from the cache.
+    async fn read(
+        &mut self,
+        id: SubscriptionId,
+        Range { start: from, end }: Range<Index>,
+    ) -> Result<(Chunks, Option<Index>), StoreError> {
+        let cache = &self.app.caches.feeds;
+        // Whether another stream has cached the chunk that this stream needs.
+        let is_match = |it: &&CachedChunk| it.from == from && (it.is_full || it.next == end);
+        let name = self.feed.cache_key();
+        if let Some(cached) = name.and_then(|it| lock(cache).get(it).filter(is_match).cloned()) {
+            return Ok((single_chunk(cached.bytes), Some(cached.next)));
+        }
+        let is_cacheable = name.is_some();
+        let (mut chunks, next) = self.feed.read(id, from).await?;
         let first = chunks.next();
         let is_small = first.as_ref().is_some_and(|it| it.len() <= CACHED_CHUNK_MAX_BYTES);
-        // A chunk without progress, such as the last page of a first state, would match for ever.
-        let name = self.feed.cache_key().filter(|_| is_small && next > from);
+        // A chunk without progress would match for ever.
+        let name = self.feed.cache_key().filter(|_| is_cacheable && is_small && next > Some(from));
         let second = name.and_then(|_| chunks.next()).map(|it| self.budget.hold(it));
-        if let (Some(name), Some(first), None) = (name, &first, &second) {
-            let mut newest = lock(&self.cache);
+        if let (Some(name), Some(next), Some(first), None) = (name, next, &first, &second) {
+            let mut newest = lock(cache);
             if newest.len() >= CACHED_FEEDS_MAX {
                 newest.clear();
             }
-            let (is_full, bytes) = (!self.is_up_to_date, first.clone());
+            let (is_full, bytes) = (next < end, first.clone());
             newest.insert(name.to_owned(), CachedChunk { from, next, is_full, bytes });
         }
-        Ok(Box::new(first.into_iter().chain(second).chain(chunks)))
+        Ok((Box::new(first.into_iter().chain(second).chain(chunks)), next))
     }
 }
 

@@ -12,7 +12,7 @@ use super::status::Status;
 use super::translate::range::Selection;
 use crate::api::common::error::ApiError;
 use crate::api::common::names::INDEX;
-use crate::store::{ErrorCode, StateView, StoreError};
+use crate::store::{ErrorCode, StateView, Store, StoreError};
 
 /// Smaller responses are charged only when they are encoded.
 const SMALL_BYTES: usize = 4 << 10;
@@ -29,7 +29,7 @@ pub(super) struct ResponseBudget {
     estimated_bytes: usize,
     permit: Option<Permit>,
     /// For a read on another thread: gone when nobody waits for its result.
-    waiter: Option<Weak<()>>,
+    waiter: Option<Weak<Store>>,
 }
 
 impl ResponseBudget {
@@ -47,9 +47,9 @@ impl ResponseBudget {
         self.budget.acquire_scan(deadline).await.ok()
     }
 
-    /// Makes reads stop when the result is dropped.
-    pub(super) fn cancel_on_drop(&mut self) -> Arc<()> {
-        let waiter = Arc::new(());
+    /// Prepares for reads on another thread. They stop when the result is dropped.
+    pub(super) fn cancel_on_drop(&mut self, store: &Store) -> Arc<Store> {
+        let waiter = Arc::new(store.clone());
         self.waiter = Some(Arc::downgrade(&waiter));
         waiter
     }
@@ -78,17 +78,18 @@ impl ResponseBudget {
         range: &RangeRequest,
     ) -> Result<Selection<'a>, Status> {
         let keys = range.key_range()?;
-        let is_wanted = || self.waiter.as_ref().is_none_or(|waiter| waiter.strong_count() > 0);
+        let mut scanning = self.budget.acquire(0)?;
+        let mut check = |bytes: usize| {
+            Ok::<_, Status>(scanning.resize(bytes.saturating_add(self.pinned_bytes(view)?))?)
+        };
+        check(0)?;
         let selection = match range.revision_index() {
-            None => range.select(view.range(&keys).take_while(|_| is_wanted())),
+            None => range.select(view.range(&keys), check)?,
             Some(at) => {
                 let found = view.range_at(check_revision(view, at)?, &keys);
-                range.select(found.map_err(StoreError::from)?.take_while(|_| is_wanted()))
+                range.select(found.map_err(StoreError::from)?, check)?
             }
         };
-        if !is_wanted() {
-            return Err(TIMED_OUT.into());
-        }
         let bytes = selection.estimated_bytes();
         self.estimated_bytes = self.estimated_bytes.saturating_add(bytes);
         if self.is_forwarded && self.estimated_bytes > FORWARDED_MAX_BYTES {
@@ -98,6 +99,16 @@ impl ResponseBudget {
         }
         self.reserve(bytes)?;
         Ok(selection)
+    }
+
+    /// The memory of old values that only views as old as this one keep. Fails if nobody waits for
+    /// the read any more.
+    fn pinned_bytes(&self, view: &StateView) -> Result<usize, Status> {
+        let Some(waiter) = &self.waiter else { return Ok(0) };
+        let evicted =
+            waiter.upgrade().ok_or(TIMED_OUT)?.with_state(StateView::history_evicted_bytes);
+        let pinned = evicted.saturating_sub(view.history_evicted_bytes());
+        Ok(usize::try_from(pinned).unwrap_or(usize::MAX))
     }
 
     fn reserve(&mut self, bytes: usize) -> Result<(), Status> {

@@ -29,7 +29,7 @@ use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT};
 use crate::api::common::forward::Served;
-use crate::store::{StoreError, lock_key_range};
+use crate::store::{StoreError, Subscriber, SubscriptionId, lock_key_range};
 
 pub(super) async fn campaign(
     call: Call,
@@ -112,10 +112,10 @@ pub(super) async fn observe(app: App, request: Request) -> Result<Response, Stat
 
     let mut observer =
         Observer { app: app.clone(), budget: call.budget.clone(), encoding, name, leader: None };
-    let next = app.store.next_index();
+    let subscriber = app.store.subscribe(lock_key_range(&observer.name), app.store.next_index());
     let first: Chunks = Box::new(observer.current_leader()?.into_iter());
     let limits = (MAX_STALENESS_DEFAULT, call.access);
-    Ok(feed::stream_response(app, call.budget, observer, (first, next), limits))
+    Ok(feed::stream_response(app, call.budget, observer, (first, subscriber), limits))
 }
 
 /// A client that observes an election.
@@ -152,9 +152,15 @@ impl Feed for Observer {
         None
     }
 
-    async fn read(&mut self, next: Index) -> Result<(Chunks, Index), StoreError> {
-        let (changes, next) = match self.app.store.changes(next, &lock_key_range(&self.name)) {
-            Ok((changes, next)) if changes.is_empty() => return Ok((feed::no_chunks(), next)),
+    async fn read(
+        &mut self,
+        _: SubscriptionId,
+        from: Index,
+    ) -> Result<(Chunks, Option<Index>), StoreError> {
+        let (changes, next) = match self.app.store.changes(from, &lock_key_range(&self.name)) {
+            Ok((changes, next)) if changes.is_empty() => {
+                return Ok((feed::no_chunks(), Some(next)));
+            }
             Err(StoreError::ChangesForgotten { first }) => (Vec::new(), first),
             found => found?,
         };
@@ -170,10 +176,10 @@ impl Feed for Observer {
             }
         }
         responses.extend(self.current_leader()?);
-        Ok((hold(Box::new(responses.into_iter())), next))
+        Ok((hold(Box::new(responses.into_iter())), Some(next)))
     }
 
-    fn bookmark(&self, _: Option<Index>, _: Option<Duration>) -> Option<Bytes> {
+    fn bookmark(&self, _: &Subscriber, _: Option<Duration>) -> Option<Bytes> {
         None
     }
 

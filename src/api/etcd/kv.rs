@@ -6,7 +6,7 @@ use axum::response::IntoResponse;
 use bitacora_state::command::Command;
 use bitacora_state::command::txn::{TxnOp, TxnResult};
 use bitacora_telemetry::metrics::{ReadResult, WriteOp};
-use bitacora_types::Index;
+use bitacora_types::{Index, Key, KeyEntry};
 use tokio::time::Instant;
 
 use super::budget::{self, FORWARDED_MAX_BYTES, ResponseBudget};
@@ -117,7 +117,7 @@ async fn with_fresh_state<T: Send + 'static>(
     let found = if store.with_state(|state| can_read_inline(state, ranges)) {
         read(store, budget)
     } else {
-        let _waiter = budget.cancel_on_drop();
+        let _waiter = budget.cancel_on_drop(store);
         read::run_blocking(&call.app, &call.budget, call.deadline, |it| read(it, budget)).await?
     };
     call.access.revalidate(&call.app)?;
@@ -133,14 +133,17 @@ fn check_rights(call: &Call, ranges: &[RangeRequest]) -> Result<(), Status> {
 
 fn can_read_inline(view: &StateView, ranges: &[RangeRequest]) -> bool {
     let (mut keys, mut bytes) = (0_usize, 0_usize);
-    ranges.iter().all(|range| {
-        let now = range.key_range().ok().filter(|_| range.revision_index().is_none());
-        now.is_some_and(|now| {
-            view.range(&now).all(|(_, entry)| {
-                (keys, bytes) = (keys + 1, bytes + entry.value().as_bytes().len());
-                keys <= INLINE_KEYS_MAX && bytes <= INLINE_MAX_BYTES
-            })
-        })
+    let mut fits = |(_, entry): (&Key, &KeyEntry)| {
+        (keys, bytes) = (keys + 1, bytes + entry.value().as_bytes().len());
+        keys <= INLINE_KEYS_MAX && bytes <= INLINE_MAX_BYTES
+    };
+    ranges.iter().all(|range| match (range.key_range(), range.revision_index()) {
+        (Ok(range), None) => view.range(&range).all(&mut fits),
+        // A longer range may have many keys that did not exist then.
+        (Ok(range), Some(at)) if range.single_key().is_some() && ranges.len() == 1 => {
+            view.range_at(at, &range).into_iter().flatten().all(&mut fits)
+        }
+        _ => false,
     })
 }
 
@@ -254,7 +257,7 @@ async fn read_historical(
     if let Served::Forwarded(response) = call.read_before_write(|| Ok(())).await? {
         return Ok(Served::Forwarded(response));
     }
-    let _waiter = budget.cancel_on_drop();
+    let _waiter = budget.cancel_on_drop(&call.app.store);
     let find = move |store: &Store| {
         let view = store.state_view(Consistency::Linearizable).value;
         let read = |range| budget.read_range(&view, &range).map(|found| (range, found));

@@ -11,6 +11,7 @@ mod encoding;
 mod errors;
 pub(super) mod grpc;
 mod kv;
+mod large_message;
 mod large_range;
 mod leases;
 mod locks;
@@ -21,6 +22,7 @@ mod schemas;
 mod status;
 mod translate;
 mod watch;
+mod watch_events;
 
 use axum::extract::{Request, State};
 use axum::http::Uri;

@@ -478,7 +478,7 @@ impl Raft {
         self.with_state(StateView::estimated_bytes)
     }
 
-    /// Sets the memory that recent changes may take, up to their part of `memory_max_bytes`.
+    /// Sets the memory that the history may take, if its part of `memory_max_bytes` has that much.
     pub(crate) fn set_history_limit(&self, max_bytes: u64) {
         self.inner.machine.set_history_limit(max_bytes);
     }

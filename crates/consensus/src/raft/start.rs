@@ -92,7 +92,7 @@ async fn open_snapshots(
     data_dir: &Path,
 ) -> Result<(SnapshotStore, Option<(SnapshotMeta, State)>), StartError> {
     let (disk, data_dir) = (context.os.disk.clone(), data_dir.to_owned());
-    let max_bytes = context.changes_max_bytes;
+    let max_bytes = context.history.total_bytes;
     let open =
         move || process::run_at_low_priority(|| SnapshotStore::open(disk, &data_dir, max_bytes));
     let opened = context.tasks.spawn_blocking("snapshot-open", open).await;

@@ -7,7 +7,7 @@ use std::sync::mpsc::{self, Sender};
 use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, LeaseId, Position, Term, Value, WriteId};
 
 use super::{ENTRY_FIXED, MAGIC, SnapshotError};
-use crate::changes::{ChangeHistory, KeyChange};
+use crate::changes::{ChangeHistory, HistoryLimit, KeyChange};
 use crate::command::{Format, TokenOutcome, decode_outcome, decode_token};
 use crate::dedup::{DedupTable, WriteRecord};
 use crate::kv::{StateView, with_digest};
@@ -27,7 +27,7 @@ pub type JoinFn = fn(&mut dyn FnMut(), &mut (dyn FnMut() + Send));
 
 /// Decodes and verifies a snapshot. Returns the state and the caller's `extra` bytes. Makes many
 /// small reads, so `reader` should be buffered. Of the changes, only the newest ones are kept that
-/// take at most `changes_max_bytes` of memory.
+/// fit into `changes_max_bytes` of memory ([`HistoryLimit::total_bytes`]).
 pub fn decode(
     reader: impl Read,
     changes_max_bytes: u64,
@@ -64,8 +64,9 @@ pub fn decode_with_join(
     if input.array::<16>("state hash")? != view.hash().to_bytes() {
         return Err(SnapshotError::Corrupt("its entries do not match its state hash"));
     }
-    view.changes = input.changes(&view, changes_max_bytes)?;
-    view.changes.set_max_bytes(changes_max_bytes);
+    let limit = HistoryLimit::of_bytes(changes_max_bytes);
+    view.changes = input.changes(&view, limit.free_bytes(view.resident_bytes()))?;
+    view.set_history_limit(limit);
     let found = input.crc;
     let expected = u32::from_le_bytes(input.array("checksum")?);
     if expected != found {

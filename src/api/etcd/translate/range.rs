@@ -11,6 +11,8 @@ use crate::api::etcd::proto::{KeyValue, RangeRequest, RangeResponse};
 
 /// Counted for each key in a response, besides its key and its value.
 const ITEM_BYTES: usize = 160;
+/// How many keys are scanned between two checks.
+const CHECK_INTERVAL_KEYS: u64 = if cfg!(test) { 2 } else { 1024 };
 
 /// The range of a request. Without `end` it has one key, and the end `"\0"` stands for no end.
 ///
@@ -101,32 +103,49 @@ impl RangeRequest {
         revision_index(self.revision)
     }
 
-    /// Chooses and sorts some of the keys that were found, which come in order.
-    pub(crate) fn select<'a>(
+    /// Chooses and sorts some of the keys that were found, which come in order. Regularly calls
+    /// `check` with the bytes that the choice takes so far.
+    ///
+    /// # Errors
+    /// Those of `check`.
+    pub(crate) fn select<'a, E>(
         &self,
         found: impl Iterator<Item = (&'a Key, &'a KeyEntry)>,
-    ) -> Selection<'a> {
+        mut check: impl FnMut(usize) -> Result<(), E>,
+    ) -> Result<Selection<'a>, E> {
         let limit = usize::try_from(self.limit).ok().filter(|limit| *limit > 0);
         let descends = self.sort_order() == SortOrder::Descend;
         let is_sorted = self.sort_target() == SortTarget::Key && !descends;
         // One more shows that there are more.
-        let needed = limit.filter(|_| is_sorted).map(|limit| limit.saturating_add(1));
-        let (needed, mut count, mut selection) = (needed.unwrap_or(usize::MAX), 0_u64, Vec::new());
-        for (key, entry) in found {
-            count = count.saturating_add(1);
-            if !self.count_only && selection.len() < needed && self.matches_filters(entry) {
-                selection.push((key, entry));
-            }
-        }
-        if !is_sorted {
-            selection.sort_by(|one, other| {
+        let needed = limit.map_or(usize::MAX, |limit| limit.saturating_add(1));
+        let keep_first = |items: &mut Vec<_>| {
+            items.sort_by(|one, other| {
                 let order = self.compare(*one, *other);
                 if descends { order.reverse() } else { order }
             });
+            items.truncate(needed);
+        };
+        let (mut count, mut items) = (0_u64, Vec::new());
+        for (key, entry) in found {
+            count = count.saturating_add(1);
+            let is_complete = self.count_only || (is_sorted && items.len() >= needed);
+            if !is_complete && self.matches_filters(entry) {
+                items.push((key, entry));
+            }
+            if count.is_multiple_of(CHECK_INTERVAL_KEYS) {
+                if items.len() / 2 >= needed {
+                    keep_first(&mut items);
+                }
+                // The vector doubles, and sorting needs a buffer.
+                check(3 * size_of_val(items.as_slice()))?;
+            }
         }
-        let more = limit.is_some_and(|limit| selection.len() > limit);
-        selection.truncate(limit.unwrap_or(usize::MAX));
-        Selection { items: selection, keys_only: self.keys_only, more, count: to_i64(count) }
+        if !is_sorted {
+            keep_first(&mut items);
+        }
+        let more = items.len() >= needed;
+        items.truncate(limit.unwrap_or(usize::MAX));
+        Ok(Selection { items, keys_only: self.keys_only, more, count: to_i64(count) })
     }
 
     fn matches_filters(&self, entry: &KeyEntry) -> bool {
@@ -175,7 +194,9 @@ mod tests {
             ("c", entry("2", [5, 6, 2])),
         ];
         let all = all.map(|(key, entry)| (Key::new(key).unwrap(), entry));
-        let found = request.select(all.iter().map(|(key, entry)| (key, entry))).response();
+        let found =
+            request.select(all.iter().map(|(key, entry)| (key, entry)), |_| Ok::<_, ()>(()));
+        let found = found.unwrap().response();
         let keys = found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned());
         (keys.collect(), found.count, found.more)
     }
@@ -212,6 +233,21 @@ mod tests {
         assert_eq!(selection(&between), expected(("c", 3, false)));
         let old = RangeRequest { max_create_revision: 3, limit: 1, ..all };
         assert_eq!(selection(&old), expected(("a", 3, true)));
+    }
+
+    #[test]
+    fn a_sorted_range_with_a_limit_holds_few_keys_and_stops_at_an_error() {
+        let key = |number: u64| Key::new(format!("{number:03}")).unwrap();
+        let all: Vec<_> = (0..1000).map(|it| (key(it), entry("", [1, it % 500, 1]))).collect();
+        let (sort_target, sort_order) = (SortTarget::Mod.into(), SortOrder::Descend.into());
+        let newest = RangeRequest { sort_target, sort_order, limit: 3, ..Default::default() };
+        let select = |request: &RangeRequest| {
+            let check = |bytes| if bytes < 1000 { Ok(()) } else { Err("too much") };
+            let found = request.select(all.iter().map(|(key, entry)| (key, entry)), check)?;
+            Ok(found.items.into_iter().map(|(key, _)| key.clone()).collect::<Vec<_>>())
+        };
+        assert_eq!(select(&newest), Ok([499, 999, 498].map(key).to_vec()));
+        assert_eq!(select(&RangeRequest { limit: 0, ..newest }), Err("too much"));
     }
 
     #[test]

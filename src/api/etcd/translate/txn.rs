@@ -1,6 +1,7 @@
 //! Writes and transactions.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::convert::Infallible;
 use std::slice::Iter;
 
 use bitacora_state::command::txn::{
@@ -331,7 +332,8 @@ impl RequestOp {
             }
             Some(RequestRange(range)) => {
                 let found = listed_items(results.next()).iter().map(|(key, entry)| (key, entry));
-                let found = range.select(found).response();
+                let Ok(found) = range.select(found, |_| Ok::<_, Infallible>(()));
+                let found = found.response();
                 Some(ResponseRange(RangeResponse { header, ..found }))
             }
             Some(RequestPut(put)) => {

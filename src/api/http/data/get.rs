@@ -15,7 +15,6 @@ use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use schemars::JsonSchema;
 use serde::Serialize;
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::parse;
@@ -214,38 +213,36 @@ async fn long_poll(app: &App, head: &Parts, key: &Key) -> Result<Duration, ApiEr
     request_budget(&head.extensions).with_class(Class::LongLived).admit()?;
     let (_gauge, started) = (app.metrics.api.log_tails.increment_scoped(), Instant::now());
     let known = params::if_none_match_index(&head.headers);
-    let (mut applied, stop) = (app.store.watch_applied(), app.tasks.stop_token());
-    let is_new = |applied: Option<Index>| {
-        let read = app.store.get(key, Consistency::Linearizable).value;
+    let (store, stop) = (&app.store, app.tasks.stop_token());
+    let is_new = || {
+        let read = store.get(key, Consistency::Linearizable).value;
         let read = read.map(|entry| entry.metadata().modify_index);
         match known {
-            // This node may not have the version yet that the client has read at another node.
-            Some(known) => applied >= Some(known) && read != Some(known),
+            Some(known) => read != Some(known),
             None => read.is_some() || head.headers.contains_key(header::IF_NONE_MATCH),
+        }
+    };
+    let changed = async {
+        if let Some(known) = known {
+            // This node may not have the version yet that the client has read at another node.
+            store.wait_until_applied(known, started + max_wait).await.ok()?;
+        }
+        loop {
+            let subscriber = store.subscribe(KeyRange::from(key), store.next_index());
+            if is_new() {
+                return Some(());
+            }
+            subscriber.wait_until_ready().await;
         }
     };
     // All branches are cancel-safe.
     tokio::select! {
-        _ = timeout(max_wait, wait_until_changed(&mut applied, is_new)) => {}
+        _ = timeout(max_wait, changed) => {}
         () = stop.wait_until_requested() => {}
         // The read that follows reports that there is no leader.
         () = feed::wait_until_stale(app) => {}
     }
     Ok(started.elapsed())
-}
-
-/// Waits until `is_new` accepts the last applied index. Unlike `wait_for`, this does not block the
-/// thread that applies entries while `is_new` runs.
-async fn wait_until_changed(
-    applied: &mut watch::Receiver<Option<Index>>,
-    is_new: impl Fn(Option<Index>) -> bool,
-) {
-    loop {
-        let now = *applied.borrow_and_update();
-        if is_new(now) || applied.changed().await.is_err() {
-            return;
-        }
-    }
 }
 
 /// `GET /v1/kv`.
@@ -418,6 +415,9 @@ pub(super) async fn page_at(
     at: Index,
     deadline: Instant,
 ) -> Result<ListPage, StoreError> {
+    if keys.single_key().is_some() {
+        return app.store.list_at(&keys, limit, at);
+    }
     let budget = request_budget(&head.extensions);
     read::run_blocking(app, &budget, deadline, move |store| store.list_at(&keys, limit, at)).await?
 }

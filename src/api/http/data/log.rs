@@ -22,7 +22,9 @@ use crate::api::common::feed::{self, Chunks, Feed, Framing};
 use crate::api::common::fields::to_json;
 use crate::api::common::params::{self, Param, ParamKind, Params};
 use crate::api::common::read;
-use crate::store::{EntryKind, LogEntry, LogPage, Store, StoreError};
+use crate::store::{
+    EntryKind, LogEntry, LogPage, Store, StoreError, Subscriber, SubscriptionId, Topic,
+};
 
 /// Entries in one page of a stream.
 const FOLLOW_PAGE_LEN: usize = 256;
@@ -68,8 +70,8 @@ pub(crate) async fn log(State(app): State<App>, request: Request) -> Result<Resp
     let entries = LogFeed { store: app.store.clone(), budget: budget.clone(), name, keys, framing };
     let (first, next) = entries.page(from, if follow { FOLLOW_PAGE_LEN } else { limit }).await?;
     let mut response = if follow {
-        let limits = (max_staleness, access);
-        feed::stream_response(&app, budget, entries, (feed::single_chunk(first), next), limits)
+        let start = (feed::single_chunk(first), app.store.subscribe(Topic::log(), next));
+        feed::stream_response(&app, budget, entries, start, (max_staleness, access))
     } else {
         let mut page = feed::with_headers(first.into(), framing.content_type());
         page.headers_mut().insert(NEXT_INDEX, next.get().into());
@@ -150,16 +152,21 @@ impl Feed for LogFeed {
         Some(&self.name)
     }
 
-    async fn read(&mut self, next: Index) -> Result<(Chunks, Index), StoreError> {
-        let (text, next) = self.page(Some(next), FOLLOW_PAGE_LEN).await?;
-        Ok((feed::single_chunk(text), next))
+    async fn read(
+        &mut self,
+        _: SubscriptionId,
+        from: Index,
+    ) -> Result<(Chunks, Option<Index>), StoreError> {
+        let (text, next) = self.page(Some(from), FOLLOW_PAGE_LEN).await?;
+        Ok((feed::single_chunk(text), Some(next)))
     }
 
-    fn bookmark(&self, upto: Option<Index>, age: Option<Duration>) -> Option<Bytes> {
+    fn bookmark(&self, subscriber: &Subscriber, age: Option<Duration>) -> Option<Bytes> {
         let age = age.filter(|_| self.framing == Framing::ServerSentEvents)?.as_millis();
+        let upto = feed::read_upto(&self.store, subscriber)?;
         // With `prefix=`, the last entry that was sent may be old. A client that connects again
         // must not ask for what is no longer in the log.
-        let id = upto.filter(|_| self.keys.is_some()).map(|upto| format!("id: {upto}\n"));
+        let id = self.keys.is_some().then(|| format!("id: {upto}\n"));
         Some(format!("{}: {age} ms old\n\n", id.unwrap_or_default()).into())
     }
 }

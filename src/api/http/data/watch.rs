@@ -25,7 +25,7 @@ use crate::api::common::feed::{self, Chunks, Feed, Framing};
 use crate::api::common::fields::{EntryFields, Item, KeyFields, item, to_json};
 use crate::api::common::params::{self, Param, ParamKind, Params};
 use crate::api::common::read;
-use crate::store::{KeyChange, StoreError};
+use crate::store::{KeyChange, StoreError, Subscriber, SubscriptionId};
 
 /// Keys in one line of the current state.
 const STATE_LINE_KEYS: usize = 1000;
@@ -110,8 +110,8 @@ pub(crate) async fn watch(State(app): State<App>, request: Request) -> Result<Re
     let (budget, staleness) = (request_budget(request.extensions()), app.store.staleness());
     let name = format!("{keys:?} {with_prev} {framing:?}");
     let next = from.unwrap_or_else(|| app.store.next_index());
-    let state = (with_state && from.is_none()).then(|| keys.clone());
-    let mut feed = WatchFeed {
+    let state = (with_state && from.is_none()).then(|| (keys.clone(), next));
+    let feed = WatchFeed {
         app: app.clone(),
         budget: budget.clone(),
         name,
@@ -120,8 +120,9 @@ pub(crate) async fn watch(State(app): State<App>, request: Request) -> Result<Re
         framing,
         state,
     };
-    let first = if from.is_some() { feed.read(next).await? } else { (feed::no_chunks(), next) };
-    let mut response = feed::stream_response(&app, budget, feed, first, (max_staleness, access));
+    let (first, next) = from.map_or(Ok((feed::no_chunks(), next)), |from| feed.lines(from))?;
+    let start = (first, app.store.subscribe(feed.keys.clone(), next));
+    let mut response = feed::stream_response(&app, budget, feed, start, (max_staleness, access));
     read::set_staleness_header(response.headers_mut(), staleness);
     Ok(response)
 }
@@ -133,8 +134,21 @@ struct WatchFeed {
     keys: KeyRange,
     with_prev: bool,
     framing: Framing,
-    /// The keys of the first state that were not sent yet.
-    state: Option<KeyRange>,
+    /// The keys of the first state that were not sent yet, and the entry after that state.
+    state: Option<(KeyRange, Index)>,
+}
+
+impl WatchFeed {
+    /// Some changes from the entry `from` on, and the index to continue at.
+    fn lines(&self, from: Index) -> Result<(Chunks, Index), StoreError> {
+        let (mut changes, next) = self.app.store.changes(from, &self.keys)?;
+        changes.sort_by(|one, other| (one.index, &one.key).cmp(&(other.index, &other.key)));
+        let hold = feed::hold_changes(&self.budget, &changes);
+        let (with_prev, framing) = (self.with_prev, self.framing);
+        let lines =
+            Lines { changes: changes.into_iter().peekable(), with_prev, framing, is_open: false };
+        Ok((hold(Box::new(lines)), next))
+    }
 }
 
 impl Feed for WatchFeed {
@@ -147,39 +161,36 @@ impl Feed for WatchFeed {
     }
 
     fn cache_key(&self) -> Option<&str> {
-        self.state.is_none().then_some(&self.name)
+        Some(&self.name)
     }
 
-    fn has_pending(&self, next: Index, applied: Option<Index>) -> bool {
-        self.state.is_some() || applied >= Some(next)
+    fn has_request(&self, _: &Subscriber) -> bool {
+        self.state.is_some()
     }
 
-    async fn read(&mut self, next: Index) -> Result<(Chunks, Index), StoreError> {
-        if let Some(keys) = self.state.take() {
-            // From the history: a view would keep all old values for as long as the client reads.
-            let at = next.previous().unwrap_or_default();
-            let page = self.app.store.list_at(&keys, STATE_LINE_KEYS, at)?;
-            self.state =
-                page.next.as_ref().map(|next| keys.intersect(next.as_bytes().to_vec(), None));
-            let items = page.items.iter().map(|(key, entry)| item(key, entry, false));
-            let state = WatchLine::State { state: items.collect() };
-            return Ok((feed::single_chunk(self.framing.event_frame("state", None, &state)), next));
-        }
-        let (mut changes, next) = self.app.store.changes(next, &self.keys)?;
-        changes.sort_by(|one, other| (one.index, &one.key).cmp(&(other.index, &other.key)));
-        let hold = feed::hold_changes(&self.budget, &changes);
-        let (with_prev, framing) = (self.with_prev, self.framing);
-        let lines =
-            Lines { changes: changes.into_iter().peekable(), with_prev, framing, is_open: false };
-        Ok((hold(Box::new(lines)), next))
+    /// Sends a page of the first state. It comes from the history: a view would keep all old values
+    /// for as long as the client reads.
+    fn respond(&mut self, _: &mut Subscriber) -> Result<Option<Bytes>, StoreError> {
+        let Some((keys, after)) = self.state.take() else { return Ok(None) };
+        let at = after.previous().unwrap_or_default();
+        let page = self.app.store.list_at(&keys, STATE_LINE_KEYS, at)?;
+        self.state = page.next.map(|next| (keys.intersect(next.as_bytes().to_vec(), None), after));
+        let items = page.items.iter().map(|(key, entry)| item(key, entry, false));
+        let state = WatchLine::State { state: items.collect() };
+        Ok(Some(self.framing.event_frame("state", None, &state).into()))
     }
 
-    fn bookmark(&self, upto: Option<Index>, age: Option<Duration>) -> Option<Bytes> {
+    async fn read(
+        &mut self,
+        _: SubscriptionId,
+        from: Index,
+    ) -> Result<(Chunks, Option<Index>), StoreError> {
+        self.lines(from).map(|(lines, next)| (lines, Some(next)))
+    }
+
+    fn bookmark(&self, subscriber: &Subscriber, age: Option<Duration>) -> Option<Bytes> {
         // Until the current state is sent, a client cannot continue at an index.
-        if self.state.is_some() {
-            return None;
-        }
-        let upto = upto?;
+        let upto = feed::read_upto(&self.app.store, subscriber).filter(|_| self.state.is_none())?;
         let mark = WatchLine::Bookmark { index: upto.get(), staleness_ms: age.map(whole_ms) };
         Some(self.framing.event_frame("bookmark", Some(upto), &mark).into())
     }

@@ -27,7 +27,7 @@ use bitacora_config::LogConfig;
 use bitacora_os::panic::AbortOnPanicGuard;
 use bitacora_os::{LockGuard, disk, lock, process};
 use bitacora_state::command::{self, Command, Outcome, Proposal};
-use bitacora_state::{State, StateView, snapshot};
+use bitacora_state::{HistoryLimit, State, StateView, snapshot};
 use bitacora_telemetry::metrics::{OkOrError, SnapshotOp};
 use bitacora_types::Index;
 use futures_util::{Stream, TryStreamExt};
@@ -182,7 +182,7 @@ impl StateMachine {
             }
             None => (AppliedMeta::default(), State::default()),
         };
-        state.set_history_limit(context.changes_max_bytes);
+        state.set_history_limit(context.history);
         let since_snapshot =
             SinceSnapshot::snapshot(&state.view(), Some(context.os.clock.monotonic()));
         let applied = watch::Sender::new(last.log_id.map(|id| Index::new(id.index)));
@@ -218,11 +218,13 @@ impl StateMachine {
         read(AbortOnPanicGuard::new(self.shared.state.read()).current())
     }
 
-    /// Sets the memory that recent changes may take, up to their part of `memory_max_bytes`.
+    /// Sets the memory that the history may take, if its part of `memory_max_bytes` has that much.
     pub(crate) fn set_history_limit(&self, max_bytes: u64) {
-        let max_bytes = max_bytes.min(self.shared.context.changes_max_bytes);
+        let limit = self.shared.context.history;
         let mut state = AbortOnPanicGuard::new(self.shared.state.write());
-        state.set_history_limit(max_bytes);
+        let total_bytes = state.current().resident_bytes().saturating_add(max_bytes);
+        let total_bytes = total_bytes.min(limit.total_bytes);
+        state.set_history_limit(HistoryLimit { total_bytes, ..limit });
     }
 
     /// The current state, and the metadata for a snapshot of it.

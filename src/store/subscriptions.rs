@@ -1,0 +1,307 @@
+//! Tells each reader of changes when one of its keys has changed, so that a write wakes no others.
+//!
+//! A subscription is *idle* or *ready*. An idle one has no unread changes, and waits in an interval
+//! tree. A change of one of its keys makes it ready: its reader then reads the history from that
+//! index on, and subscribes again. etcd calls these states synced and unsynced. No changes are
+//! queued, so a slow reader holds no memory.
+//!
+//! # Invariants
+//! - SU1 No change of an idle subscription's keys lies between its start and [`Registry::next`].
+//!   So it stays valid however much history is evicted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bitacora_os::{LockGuard, lock};
+use bitacora_state::StateView;
+use bitacora_state::command::txn::KeyRange;
+use bitacora_tasks::{OnError, Tasks};
+use bitacora_types::Index;
+use rb_interval_map::{Interval, IntervalMap};
+use tokio::sync::Notify;
+
+use super::Store;
+
+/// How many subscriptions with the same topic may be served in a millisecond. This leaves time for
+/// other requests: serving one takes some 10 µs.
+const READS_PER_MS: usize = 10;
+
+/// Identifies a subscription among those of its [`Subscriber`].
+pub type SubscriptionId = i64;
+
+/// What makes a subscription ready.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Topic(Interval<Point>);
+
+/// A bound of a [`Topic`].
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Point {
+    Log,
+    Key(Vec<u8>),
+    End,
+}
+
+impl Topic {
+    /// Each entry of the log, also one that changes no key.
+    pub fn log() -> Self {
+        Self(Interval::new(Point::Log, Point::Key(Vec::new())))
+    }
+}
+
+impl From<KeyRange> for Topic {
+    /// The tree refuses empty intervals. The empty key, which never changes, stands for them.
+    fn from(KeyRange { start, end }: KeyRange) -> Self {
+        let (low, high) = (Point::Key(start), end.map_or(Point::End, Point::Key));
+        if low < high { Self(Interval::new(low, high)) } else { KeyRange::single(vec![]).into() }
+    }
+}
+
+/// The subscriptions of a node.
+#[derive(Default)]
+pub(super) struct Registry {
+    /// The entries before this index were matched against the idle subscriptions.
+    next: Index,
+    idle: IntervalMap<Point, BTreeMap<(u64, SubscriptionId), Waiter>>,
+    /// Each subscription has a clone of its topic.
+    topics: BTreeSet<Arc<Topic>>,
+    last_subscriber: u64,
+}
+
+struct Waiter {
+    from: Index,
+    inbox: Arc<Inbox>,
+}
+
+/// The ready subscriptions of a subscriber, each with the index of its first unread change.
+#[derive(Default)]
+struct Inbox {
+    ready: Mutex<BTreeMap<SubscriptionId, Index>>,
+    on_ready: Notify,
+}
+
+impl Inbox {
+    fn push(&self, id: SubscriptionId, from: Index) {
+        lock(&self.ready).insert(id, from);
+        self.on_ready.notify_one();
+    }
+}
+
+impl Registry {
+    /// Matches the entries that were applied since the last call.
+    fn advance(&mut self, state: &StateView) {
+        let next = state.next_index().max(self.next);
+        let from = std::mem::replace(&mut self.next, next);
+        if from == next || self.idle.is_empty() {
+            return;
+        }
+        self.wake(&Topic::log(), from);
+        let Ok(changes) = state.all_changes(from) else {
+            // Their readers find that the changes are gone.
+            return self.wake(&KeyRange::all().into(), from);
+        };
+        for change in changes {
+            if self.idle.is_empty() {
+                return;
+            }
+            self.wake(&KeyRange::from(&change.key).into(), change.index);
+        }
+    }
+
+    /// Makes the idle subscriptions ready that overlap `changed`.
+    fn wake(&mut self, changed: &Topic, at: Index) {
+        let found = self.idle.find_all_overlap(&changed.0);
+        let found: Vec<_> = found.into_iter().map(|(interval, _)| interval.clone()).collect();
+        let waiters = found.iter().filter_map(|interval| self.idle.remove(interval)).flatten();
+        waiters.for_each(|((_, id), Waiter { from, inbox })| inbox.push(id, from.max(at)));
+    }
+
+    fn insert(&mut self, key: (u64, SubscriptionId), topic: &Topic, waiter: Waiter) {
+        match self.idle.get_mut(&topic.0) {
+            Some(waiters) => drop(waiters.insert(key, waiter)),
+            None => drop(self.idle.insert(topic.0.clone(), [(key, waiter)].into())),
+        }
+    }
+
+    fn remove(&mut self, key: (u64, SubscriptionId), topic: &Arc<Topic>) {
+        let waiters = self.idle.get_mut(&topic.0);
+        if waiters.is_some_and(|waiters| waiters.remove(&key).is_some() && waiters.is_empty()) {
+            self.idle.remove(&topic.0);
+        }
+        // The set and the caller have the last clones.
+        if Arc::strong_count(topic) == 2 {
+            self.topics.remove(topic);
+        }
+    }
+}
+
+/// The subscriptions of one reader. Dropping it ends them.
+pub struct Subscriber {
+    store: Store,
+    number: u64,
+    inbox: Arc<Inbox>,
+    /// Each with the index at which it was last resumed.
+    subscriptions: BTreeMap<SubscriptionId, (Arc<Topic>, Index)>,
+    /// The subscription that was taken last.
+    cursor: SubscriptionId,
+}
+
+impl Subscriber {
+    /// Adds a subscription for the changes from the entry `from` on. The id must be free.
+    pub fn subscribe(&mut self, id: SubscriptionId, topic: impl Into<Topic>, from: Index) {
+        let (mut registry, topic) = (self.store.registry(), topic.into());
+        let topic = registry.topics.get(&topic).cloned().unwrap_or_else(|| Arc::new(topic));
+        registry.topics.insert(topic.clone());
+        drop(registry);
+        self.subscriptions.insert(id, (topic, from));
+        self.resume(id, from);
+    }
+
+    /// Ends a subscription, if it exists.
+    pub fn unsubscribe(&mut self, id: SubscriptionId) {
+        let mut registry = lock(&self.store.inner.subscriptions);
+        let Some((topic, _)) = self.subscriptions.remove(&id) else { return };
+        registry.remove((self.number, id), &topic);
+        lock(&self.inbox.ready).remove(&id);
+    }
+
+    /// Takes a ready subscription, each in turn, with the index from which to read. It stays
+    /// inactive until [`Self::resume`].
+    pub fn take_ready(&mut self) -> Option<(SubscriptionId, Index)> {
+        let mut ready = lock(&self.inbox.ready);
+        let after = ready.range(self.cursor..).find(|(id, _)| **id != self.cursor);
+        self.cursor = *after.or(ready.first_key_value())?.0;
+        ready.remove_entry(&self.cursor)
+    }
+
+    /// Continues a subscription whose reader has all changes before `from`.
+    pub fn resume(&mut self, id: SubscriptionId, from: Index) {
+        let Some((topic, resumed_at)) = self.subscriptions.get_mut(&id) else { return };
+        *resumed_at = from;
+        let mut registry = self.store.registry();
+        if from < registry.next {
+            return self.inbox.push(id, from);
+        }
+        registry.insert((self.number, id), topic, Waiter { from, inbox: self.inbox.clone() });
+    }
+
+    /// The index after the last applied entry, if no subscription has unread changes.
+    pub fn caught_up_to(&self) -> Option<Index> {
+        let registry = self.store.registry();
+        lock(&self.inbox.ready).is_empty().then_some(registry.next)
+    }
+
+    /// The index before which a subscription has no unread changes. It may be in the future.
+    pub fn position(&self, id: SubscriptionId) -> Option<Index> {
+        let (registry, (_, from)) = (self.store.registry(), self.subscriptions.get(&id)?);
+        Some(lock(&self.inbox.ready).get(&id).copied().unwrap_or(registry.next.max(*from)))
+    }
+
+    /// Waits until a subscription is ready. Cancel-safe.
+    pub async fn wait_until_ready(&self) {
+        while lock(&self.inbox.ready).is_empty() {
+            self.inbox.on_ready.notified().await;
+        }
+    }
+
+    /// How long a reader should wait between two reads. It grows with the number of subscriptions
+    /// that have the same topic, because a write wakes them all.
+    pub fn read_interval(&self, id: SubscriptionId) -> Duration {
+        let readers = self.subscriptions.get(&id).map_or(0, |(topic, _)| Arc::strong_count(topic));
+        Duration::from_millis((readers / READS_PER_MS) as u64)
+    }
+}
+
+impl Drop for Subscriber {
+    fn drop(&mut self) {
+        let mut registry = lock(&self.store.inner.subscriptions);
+        while let Some((id, (topic, _))) = self.subscriptions.pop_first() {
+            registry.remove((self.number, id), &topic);
+        }
+    }
+}
+
+impl Store {
+    /// A subscriber without subscriptions.
+    pub fn subscriber(&self) -> Subscriber {
+        let mut registry = lock(&self.inner.subscriptions);
+        registry.last_subscriber += 1;
+        Subscriber {
+            store: self.clone(),
+            number: registry.last_subscriber,
+            inbox: Arc::default(),
+            subscriptions: BTreeMap::new(),
+            cursor: SubscriptionId::MIN,
+        }
+    }
+
+    /// A subscriber with one subscription, whose id is 0.
+    pub fn subscribe(&self, topic: impl Into<Topic>, from: Index) -> Subscriber {
+        let mut subscriber = self.subscriber();
+        subscriber.subscribe(0, topic, from);
+        subscriber
+    }
+
+    /// Starts the task that wakes subscribers when entries are applied.
+    pub fn spawn_subscription_task(&self, tasks: &Tasks) {
+        let (store, mut applied, stop) = (self.clone(), self.watch_applied(), tasks.stop_token());
+        tasks.spawn("subscriptions", OnError::StopNode, async move {
+            let follow = async {
+                while applied.changed().await.is_ok() {
+                    drop(store.registry());
+                }
+            };
+            // Both branches are cancel-safe.
+            tokio::select! {
+                () = follow => {}
+                () = stop.wait_until_requested() => {}
+            }
+            Ok::<(), Infallible>(())
+        });
+    }
+
+    /// The registry, brought up to the last applied entry.
+    fn registry(&self) -> LockGuard<'_, Registry> {
+        let mut registry = lock(&self.inner.subscriptions);
+        self.with_state(|state| registry.advance(state));
+        registry
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bitacora_types::Key;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_change_wakes_exactly_the_idle_subscriptions_of_its_key_su1(
+            steps in vec(("[a-d]{0,3}", proptest::option::of("[a-d]{0,3}"), 0..8_u8), 1..400),
+        ) {
+            let (mut registry, inbox) = (Registry::default(), Arc::new(Inbox::default()));
+            let mut idle: BTreeMap<SubscriptionId, KeyRange> = BTreeMap::new();
+            for (id, (start, end, action)) in (0..).zip(steps) {
+                if let (0, Ok(key)) = (action, Key::new(&start)) {
+                    registry.wake(&KeyRange::from(&key).into(), Index::default());
+                    let woken = std::mem::take(&mut *lock(&inbox.ready));
+                    let expected = idle.extract_if(.., |_, keys| keys.contains(&key));
+                    prop_assert!(woken.into_keys().eq(expected.map(|(id, _)| id)));
+                } else if action == 1 && let Some((id, keys)) = idle.pop_first() {
+                    registry.remove((0, id), &Arc::new(keys.into()));
+                } else {
+                    // Most ranges are narrow, so that the tree grows.
+                    let narrow = KeyRange::prefix(start.clone().into()).end;
+                    let end = if action == 2 { end.map(Vec::from) } else { narrow };
+                    let keys = KeyRange { start: start.into(), end };
+                    let waiter = Waiter { from: Index::default(), inbox: inbox.clone() };
+                    registry.insert((0, id), &keys.clone().into(), waiter);
+                    idle.insert(id, keys);
+                }
+            }
+        }
+    }
+}

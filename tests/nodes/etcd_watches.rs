@@ -1,0 +1,108 @@
+//! Tests etcd's watches with large revisions, many watches and a long history.
+
+use bitacora::api::etcd::proto::watch_request::Request::{CreateRequest, ProgressRequest};
+use bitacora::api::etcd::proto::{Empty, WatchCreateRequest, WatchRequest, WatchResponse};
+use prost::Message as _;
+use serde_json::{Value as Json, json};
+
+use crate::support;
+use support::cluster::{Cluster, LEAST_MEMORY, Node};
+use support::grpc::{Client, Stream};
+use support::http::{DEFAULT_TIMEOUT, JsonStream, StreamItem, post, put};
+
+/// gRPC's default limit for a message.
+const MESSAGE_MAX_BYTES: usize = 4 << 20;
+
+fn prefix(name: &str) -> WatchCreateRequest {
+    let (key, range_end) = (format!("{name}/").into(), format!("{name}0").into());
+    WatchCreateRequest { key, range_end, prev_kv: true, ..WatchCreateRequest::default() }
+}
+
+fn create(stream: &mut Stream, request: WatchCreateRequest) {
+    stream.send(&WatchRequest { request: Some(CreateRequest(request)) }, false);
+}
+
+fn watch(node: &Node, request: WatchCreateRequest) -> Stream {
+    let mut stream = Client::connect(node.port).start_call("Watch/Watch");
+    create(&mut stream, request);
+    assert!(stream.next::<WatchResponse>().unwrap().created);
+    stream
+}
+
+fn write(node: &Node, key: &str, value: impl Into<Vec<u8>>) -> i64 {
+    let written = node.send(&put(format!("/v1/kv/{key}"), value.into())).expect_status(200);
+    written.field("index").as_i64().unwrap()
+}
+
+#[test]
+fn a_revision_of_any_size_comes_in_one_response_or_in_fragments_ew1() {
+    let cluster = Cluster::start(1, &["--memory-max-bytes", "536870912"]);
+    let node = &cluster.nodes[0];
+    // The keys alone exceed a message, and so do the values.
+    for batch in 0..3 {
+        let pair = |number| (format!("k/{batch}{number:03000}"), json!(""));
+        let pairs = Json::Object((0..500).map(pair).collect());
+        node.send(&post("/write", pairs.to_string())).expect_status(200);
+    }
+    for (number, length) in [1_400_000, 600_000, 1_500_000, 1_500_000].into_iter().enumerate() {
+        write(node, &format!("k/v{number}"), vec![1; length]);
+    }
+    let mut whole = watch(node, prefix("k"));
+    let mut fragments = watch(node, WatchCreateRequest { fragment: true, ..prefix("k") });
+    let request = post("/v3/watch", json!({"create_request": prefix("k")}).to_string());
+    let mut as_json = JsonStream::from_request(node.port, request, false).unwrap();
+    as_json.next(DEFAULT_TIMEOUT).unwrap();
+    let delete = json!({"then": [{"op": "delete", "prefix": "k/"}]});
+    node.send(&post("/v1/txn", delete.to_string())).expect_status(200);
+
+    let mut events = Vec::new();
+    loop {
+        let response: WatchResponse = fragments.next().unwrap();
+        assert!(response.encoded_len() <= MESSAGE_MAX_BYTES, "{}", response.encoded_len());
+        events.extend(response.events);
+        if !response.fragment {
+            break;
+        }
+    }
+    let response: WatchResponse = whole.next().unwrap();
+    assert!(events.len() == 1504 && response.events == events);
+    let StreamItem::Entry(line) = as_json.next(DEFAULT_TIMEOUT).unwrap() else { panic!() };
+    assert!(line["result"] == serde_json::to_value(&response).unwrap());
+}
+
+#[test]
+fn thousands_of_watches_in_one_stream_catch_up_and_then_report_progress() {
+    const WATCHES: usize = 3000;
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let start_revision = write(node, "k/a", "1");
+    let mut stream = Client::connect(node.port).start_call("Watch/Watch");
+    for _ in 0..WATCHES {
+        create(&mut stream, WatchCreateRequest { start_revision, ..prefix("k") });
+    }
+    stream.send(&WatchRequest { request: Some(ProgressRequest(Empty {})) }, false);
+    let responses = std::iter::repeat_with(|| stream.next::<WatchResponse>().unwrap());
+    let responses = responses.take_while(|response| response.watch_id >= 0);
+    let mut ids: Vec<_> = responses.filter(|it| !it.created).map(|it| it.watch_id).collect();
+    ids.sort();
+    assert!(ids.into_iter().eq(0..WATCHES as i64), "each watch gets the change once (EW2)");
+}
+
+#[test]
+fn an_idle_watch_outlives_the_history_and_a_resumed_one_does_not() {
+    let cluster = Cluster::start(1, &LEAST_MEMORY);
+    let node = &cluster.nodes[0];
+    let start_revision = write(node, "quiet/a", "1");
+    let mut idle = watch(node, prefix("quiet"));
+    let resume = || {
+        let mut stream = watch(node, WatchCreateRequest { start_revision, ..prefix("quiet") });
+        stream.next::<WatchResponse>().unwrap()
+    };
+    let overwrite = |times| (0..times).for_each(|_| _ = write(node, "hot", vec![1; 1 << 20]));
+    overwrite(16);
+    assert_eq!(resume().events.len(), 1, "the history uses what the state leaves free");
+    overwrite(8);
+    assert!(resume().compact_revision > start_revision);
+    let revision = write(node, "quiet/a", "2");
+    assert_eq!(idle.next::<WatchResponse>().unwrap().header.unwrap().revision, revision);
+}
