@@ -306,14 +306,21 @@ impl Store {
         staleness
     }
 
-    /// Committed entries of this node's log from index `from` on, or from the first one.
+    /// Whether [`Store::read_log`] needs no disk from this index on.
+    pub fn is_log_cached(&self, from: Option<Index>) -> bool {
+        let raft = &self.inner.consensus.raft;
+        raft.is_log_cached(from.unwrap_or_else(|| raft.log_start()))
+    }
+
+    /// Committed entries of this node's log from index `from` on, or from the first one. Blocks
+    /// unless [`Store::is_log_cached`].
     ///
     /// # Errors
     /// [`StoreError::LogTrimmed`] if the log no longer has `from`.
-    pub async fn read_log(&self, from: Option<Index>, limit: u64) -> Result<LogPage, StoreError> {
+    pub fn read_log(&self, from: Option<Index>, limit: u64) -> Result<LogPage, StoreError> {
         let mut start = from.unwrap_or_else(|| self.inner.consensus.raft.log_start());
         loop {
-            match self.log_from(start, limit).await {
+            match self.log_from(start, limit) {
                 // The log was trimmed after its start was read. The loop ends, because each turn
                 // begins at a higher index.
                 Err(StoreError::LogTrimmed { first }) if from.is_none() && first > start => {
@@ -324,8 +331,8 @@ impl Store {
         }
     }
 
-    async fn log_from(&self, from: Index, limit: u64) -> Result<LogPage, StoreError> {
-        let read = self.inner.consensus.raft.read_log(from, limit, LOG_PAGE_MAX_BYTES).await;
+    fn log_from(&self, from: Index, limit: u64) -> Result<LogPage, StoreError> {
+        let read = self.inner.consensus.raft.read_log(from, limit, LOG_PAGE_MAX_BYTES);
         let entries = read.map_err(|error| match error {
             ReadLogError::Trimmed { first } => StoreError::LogTrimmed { first },
             // The log was trimmed before the read.

@@ -343,7 +343,9 @@ class Arena(contextlib.ExitStack):
         wait_until_ready(*(node.url for node in self.nodes))
         self.victim_token = self._create_token("app", {"read": ["app/"], "write": ["app/"]})
         self.tokens = [self._create_token(f"evil-{name}", it) for name, it in RIGHTS.items()]
-        self.call("PUT", f"/v1/kv/{LARGE}", b"\1" * 1_000_000)
+        # The start of the log is then only on disk, and the history has large values.
+        for _ in range(30):
+            self.call("PUT", f"/v1/kv/{LARGE}", b"\1" * 1_000_000)
         for batch in range(25):
             self.call("POST", "/write", {f"{MANY}{batch}/{n}": "" for n in range(4000)})
 

@@ -2,6 +2,7 @@
 //! events.
 
 use std::fmt::Write;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Request, State};
@@ -12,6 +13,7 @@ use bitacora_state::command::txn::KeyRange;
 use bitacora_types::Index;
 use bytes::Bytes;
 use http_body::Frame;
+use tokio::time::Instant;
 
 use super::log_entry::LogEntryJson;
 use crate::api::App;
@@ -20,7 +22,7 @@ use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, Framing};
 use crate::api::common::fields::to_json;
-use crate::api::common::params::{self, Param, ParamKind, Params};
+use crate::api::common::params::{self, Param, ParamKind, Params, TIMEOUT_MAX};
 use crate::api::common::read;
 use crate::store::{
     EntryKind, LogEntry, LogPage, Store, StoreError, Subscriber, SubscriptionId, Topic,
@@ -31,8 +33,6 @@ const FOLLOW_PAGE_LEN: usize = 256;
 /// A page with `prefix=` ends after this many bytes, or after reading this many entries.
 const PAGE_MAX_BYTES: usize = 256 << 10;
 const SCANNED_ENTRIES_MAX: usize = 50_000;
-/// Memory of entries while they are read and decoded. A single large entry takes more.
-const READ_BYTES: usize = 1 << 20;
 /// Header of a page: the index at which the next page begins.
 const NEXT_INDEX: &str = "bitacora-next-index";
 /// Parameters of `GET /v1/log`.
@@ -67,7 +67,8 @@ pub(crate) async fn log(State(app): State<App>, request: Request) -> Result<Resp
     let budget = request_budget(request.extensions());
     let staleness = app.store.staleness();
     let name = format!("log {keys:?} {framing:?}");
-    let entries = LogFeed { store: app.store.clone(), budget: budget.clone(), name, keys, framing };
+    let encoder = Arc::new(PageEncoder { keys, framing });
+    let entries = LogFeed { app: app.clone(), budget: budget.clone(), name, encoder };
     let (first, next) = entries.page(from, if follow { FOLLOW_PAGE_LEN } else { limit }).await?;
     let mut response = if follow {
         let start = (feed::single_chunk(first), app.store.subscribe(Topic::log(), next));
@@ -82,30 +83,53 @@ pub(crate) async fn log(State(app): State<App>, request: Request) -> Result<Resp
 }
 
 struct LogFeed {
-    store: Store,
+    app: App,
     budget: Budget,
     name: String,
+    encoder: Arc<PageEncoder>,
+}
+
+impl LogFeed {
+    /// Encodes at most `limit` entries. Also returns the index to continue at.
+    async fn page(&self, from: Option<Index>, limit: usize) -> Result<(Bytes, Index), StoreError> {
+        self.budget.wait_for_memory().await;
+        let (store, encoder) = (&self.app.store, self.encoder.clone());
+        let behind = store.next_index().get().saturating_sub(from.unwrap_or_default().get());
+        let is_short = encoder.keys.is_none() || behind <= FOLLOW_PAGE_LEN as u64;
+        if is_short && store.is_log_cached(from) {
+            return encoder.encode(store, from, limit).map(|(text, next)| (text.into(), next));
+        }
+        let budget = self.budget.clone();
+        let encode = move |store: &Store| {
+            // Other pages may have taken the memory while this one has waited for its turn.
+            budget.admit()?;
+            let (text, next) = encoder.encode(store, from, limit)?;
+            Ok((budget.hold(text.into()), next))
+        };
+        read::run_blocking(&self.app, &self.budget, Instant::now() + TIMEOUT_MAX, encode).await?
+    }
+}
+
+struct PageEncoder {
     /// Only entries that write one of these keys.
     keys: Option<KeyRange>,
     framing: Framing,
 }
 
-impl LogFeed {
-    /// Encodes at most `limit` entries. Also returns the index to continue at.
-    async fn page(
+impl PageEncoder {
+    fn encode(
         &self,
+        store: &Store,
         mut from: Option<Index>,
         limit: usize,
     ) -> Result<(String, Index), StoreError> {
-        self.budget.wait_for_memory().await;
-        let _permit = self.budget.overdraw(READ_BYTES);
         let Some(keys) = &self.keys else {
-            let LogPage { entries, next } = self.store.read_log(from, limit as u64).await?;
+            let LogPage { entries, next } = store.read_log(from, limit as u64)?;
             return Ok((encode_entries(&entries, self.framing), next));
         };
         let (mut text, mut remaining, mut read) = (String::new(), limit, 0);
         loop {
-            let page = match (self.store.read_log(from, FOLLOW_PAGE_LEN as u64).await, from) {
+            let page = match (store.read_log(from, FOLLOW_PAGE_LEN as u64), from) {
                 // The log was trimmed while it was read.
                 (Err(StoreError::LogTrimmed { .. }), Some(next)) if read > 0 => {
                     return Ok((text, next));
@@ -126,8 +150,6 @@ impl LogFeed {
                 return Ok((text, next));
             }
             from = Some(next);
-            // The entries may all be in memory, and other requests must not be starved.
-            tokio::task::yield_now().await;
         }
     }
 }
@@ -141,11 +163,11 @@ fn writes_to(entry: &LogEntry, keys: &KeyRange) -> bool {
 
 impl Feed for LogFeed {
     fn content_type(&self) -> HeaderValue {
-        self.framing.content_type()
+        self.encoder.framing.content_type()
     }
 
     fn error_frame(&self, error: StoreError) -> Frame<Bytes> {
-        self.framing.error_frame(error)
+        self.encoder.framing.error_frame(error)
     }
 
     fn cache_key(&self) -> Option<&str> {
@@ -162,11 +184,11 @@ impl Feed for LogFeed {
     }
 
     fn bookmark(&self, subscriber: &Subscriber, age: Option<Duration>) -> Option<Bytes> {
-        let age = age.filter(|_| self.framing == Framing::ServerSentEvents)?.as_millis();
-        let upto = feed::read_upto(&self.store, subscriber)?;
+        let age = age.filter(|_| self.encoder.framing == Framing::ServerSentEvents)?.as_millis();
+        let upto = feed::read_upto(&self.app.store, subscriber)?;
         // With `prefix=`, the last entry that was sent may be old. A client that connects again
         // must not ask for what is no longer in the log.
-        let id = self.keys.is_some().then(|| format!("id: {upto}\n"));
+        let id = self.encoder.keys.is_some().then(|| format!("id: {upto}\n"));
         Some(format!("{}: {age} ms old\n\n", id.unwrap_or_default()).into())
     }
 }

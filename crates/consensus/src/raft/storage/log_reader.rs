@@ -47,25 +47,29 @@ impl Raft {
         self.wal().bounds().start().max(self.inner.machine.applied_log_range().start)
     }
 
+    /// Whether [`Raft::read_log`] needs no disk for the entries from `from` on.
+    pub fn is_log_cached(&self, from: Index) -> bool {
+        self.wal().is_cached(from) || from >= self.inner.machine.applied_log_range().end
+    }
+
     /// Applied entries from `from` on, at most `limit` entries and about `max_bytes` bytes. Empty
-    /// if there is no applied entry at `from` yet.
+    /// if there is no applied entry at `from` yet. Blocks unless [`Raft::is_log_cached`].
     ///
     /// # Errors
     /// [`ReadLogError::Trimmed`] if `from` is no longer in the log.
-    pub async fn read_log(
+    pub fn read_log(
         &self,
         from: Index,
         limit: u64,
         max_bytes: u64,
     ) -> Result<Vec<LogEntry>, ReadLogError> {
-        let (wal, tasks) = (self.wal(), &self.inner.context.tasks);
+        let wal = self.wal();
         let range = readable_range(&self.inner.machine, wal, from)?;
         let end = range.end.min(Index::new(from.get().saturating_add(limit)));
         if from >= end {
             return Ok(Vec::new());
         }
-        let entries = read_encoded(wal, tasks, from..end, max_bytes).await?;
-        entries.into_iter().map(decode).collect()
+        wal.read(from, end, max_bytes)?.into_iter().map(decode).collect()
     }
 }
 
