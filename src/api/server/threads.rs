@@ -94,6 +94,8 @@ pub(crate) async fn peek_preface(stream: &TcpStream) -> io::Result<Preface> {
     let length = stream.peek(&mut head).await?;
     let head = head.get(..length).unwrap_or_default();
     Ok(match head.first() {
+        // Thousands of unused connections may close at once, so this must be cheap.
+        None => return Err(io::ErrorKind::UnexpectedEof.into()),
         Some(&TLS_HANDSHAKE_BYTE) => Preface::Tls,
         // The client sends its preface at once. No method of HTTP/1 begins like it.
         _ if head.starts_with(b"PRI") => Preface::Http2,
