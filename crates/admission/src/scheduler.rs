@@ -20,14 +20,17 @@ use tokio::time::Instant;
 
 use crate::{Admission, Class, Tenant};
 
-const SLICE: Duration = Duration::from_millis(1);
+/// A shorter slice would split the batches of writes.
+const SLICE: Duration = Duration::from_millis(4);
+/// Watches and streams have smaller slices and batches. This leaves time for writes.
+const LONG_LIVED_DIVISOR: u32 = 4;
 /// While other tenants are active, slices and batches are this much smaller. A write of theirs
 /// takes about ten turns of the runtime.
-const CONTENTION_DIVISOR: u32 = 8;
+const CONTENTION_DIVISOR: u32 = 32;
 /// Counted for each poll, for the work around it: parsing the request, and system calls.
 const POLL_OVERHEAD: Duration = Duration::from_micros(10);
 /// How many futures are woken for a slice.
-const WAKE_BATCH: u32 = 32;
+const WAKE_BATCH: u32 = 128;
 /// A poll cannot be interrupted. After a slice as long as this, a lane with rivals pauses as long.
 const LONG_SLICE: Duration = Duration::from_millis(4);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -40,6 +43,7 @@ pub(crate) struct Lanes(Mutex<HashMap<(Id, Tenant, Class), Arc<Lane>>>);
 
 struct Lane {
     tenant: Tenant,
+    class: Class,
     state: Mutex<LaneState>,
 }
 
@@ -59,12 +63,6 @@ struct LaneState {
     is_throttled: bool,
 }
 
-impl LaneState {
-    const fn divisor(&self) -> u32 {
-        if self.is_contended { CONTENTION_DIVISOR } else { 1 }
-    }
-}
-
 impl Lanes {
     fn find(&self, tenant: &Tenant, class: Class) -> Arc<Lane> {
         let (mut lanes, key) = (lock(&self.0), (Handle::current().id(), tenant.clone(), class));
@@ -75,11 +73,19 @@ impl Lanes {
             lanes.retain(|_, lane| Arc::strong_count(lane) > 1);
         }
         let (tenant, state) = (tenant.clone(), Mutex::default());
-        lanes.entry(key).or_insert(Arc::new(Lane { tenant, state })).clone()
+        lanes.entry(key).or_insert(Arc::new(Lane { tenant, class, state })).clone()
     }
 }
 
 impl Lane {
+    const fn divisor(&self, state: &LaneState) -> u32 {
+        match self.class {
+            _ if state.is_contended => CONTENTION_DIVISOR,
+            Class::LongLived => LONG_LIVED_DIVISOR,
+            Class::Regular | Class::Critical => 1,
+        }
+    }
+
     /// Starts a new slice after each turn of the runtime, until no future waits.
     async fn resume_in_batches(self: Arc<Self>, admission: Admission) -> Result<(), Infallible> {
         tokio::task::yield_now().await;
@@ -100,7 +106,7 @@ impl Lane {
     fn start_slice(&self, is_contended: bool) -> bool {
         let mut state = lock(&self.state);
         (state.slice, state.is_contended) = (state.slice + 1, is_contended);
-        let batch = state.waiting.len().min((WAKE_BATCH / state.divisor()) as usize);
+        let batch = state.waiting.len().min((WAKE_BATCH / self.divisor(&state)) as usize);
         (state.spent, state.requeued, state.is_throttled) = (Duration::ZERO, 0, batch > 0);
         state.waiting.drain(..batch);
         batch > 0
@@ -152,7 +158,7 @@ impl Scheduled {
                 self.resumed_in = Some(state.slice);
             }
             let has_turn = !state.is_throttled || self.resumed_in == Some(state.slice);
-            if has_turn && state.spent < SLICE / state.divisor() {
+            if has_turn && state.spent < SLICE / self.lane.divisor(&state) {
                 return Poll::Ready(());
             }
             let (sender, receiver) = oneshot::channel();
