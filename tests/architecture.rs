@@ -20,6 +20,7 @@ const CONSENSUS_LAYERS: &[&str] = &[
     "followers",
     "control",
     "raft",
+    "lease_handover",
     "disk_space",
     "leadership",
     "members",

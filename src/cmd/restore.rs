@@ -16,7 +16,7 @@ use bitacora_consensus::error::{StartError, WalError};
 use bitacora_consensus::identity::{Identity, IdentityError};
 use bitacora_os::Os;
 use bitacora_os::disk::is_disk_failure;
-use bitacora_types::{NodeName, NodeUrl};
+use bitacora_types::{Index, NodeName, NodeUrl};
 use serde_json::json;
 
 use super::backup;
@@ -56,16 +56,18 @@ pub fn restore(args: &RestoreArgs) -> Result<Exit, CliError> {
         )));
     }
     let contents = backup::read_and_verify(&args.file)?;
-    let os = Os::system();
+    let (os, head) = (Os::system(), &contents.header);
+    let index = restore::restored_index(head, os.clock.wall_unix_ms());
+    let index = index.map_err(|error| CliError::Other(error.to_string()))?;
     os.disk.create_dir_all(&args.data_dir).map_err(dir_error)?;
     let _lock = os.disk.lock(&args.data_dir.join(LOCK_FILE)).map_err(dir_error)?;
-    let head = &contents.header;
     let log_dir = args.data_dir.join(LOG_DIR);
     let target = RestoreTarget {
         data_dir: &args.data_dir,
         log_dir: &log_dir,
         name: args.node_id.clone(),
         url: args.advertise.clone(),
+        index,
     };
     let identity = match restore::restore(&os, &contents, &target) {
         Ok(identity) => identity,
@@ -78,19 +80,19 @@ pub fn restore(args: &RestoreArgs) -> Result<Exit, CliError> {
             return Ok(if is_caused_by_disk(&error) { Exit::Disk } else { Exit::Error });
         }
     };
-    print_result(args, head, &identity);
+    print_result(args, head, &identity, index);
     Ok(Exit::Ok)
 }
 
 /// Prints what was created and how to start it.
-fn print_result(args: &RestoreArgs, head: &BackupHeader, identity: &Identity) {
+fn print_result(args: &RestoreArgs, head: &BackupHeader, identity: &Identity, index: Index) {
     let (dir, old) = (args.data_dir.display(), &head.cluster_id);
     let (name, url) = (&args.node_id, &args.advertise);
     if args.output == OutputFormat::Json {
         let document = json!({
             "node": name.as_str(), "data_dir": dir.to_string(), "url": url.as_str(),
             "cluster_id": identity.cluster.to_string(), "from_cluster_id": old,
-            "keys": head.keys, "index": head.index,
+            "keys": head.keys, "index": head.index, "restored_index": index.get(),
         });
         output::print_line(&document.to_string());
         return;
@@ -98,6 +100,7 @@ fn print_result(args: &RestoreArgs, head: &BackupHeader, identity: &Identity) {
     output::print_message(&format!(
         "restored {} keys as of index {} into {dir}: node {name} of the new cluster {}\n\
          (the backup comes from cluster {old}; nodes of the two clusters refuse each other)\n\
+         New entries follow index {index}, above all that the old cluster can have used.\n\
          \n\
          Start this node:\n\
          \x20 bitacora serve --node-id {name} --data-dir {dir} --advertise {url} --listen {}\n\

@@ -68,6 +68,10 @@ pub struct Report {
     pub disk_full: bool,
     /// Whether its keys and values have reached their limit.
     pub state_full: bool,
+    /// How far back its history reaches; `None` if it has no changes.
+    pub history_age_ms: Option<u64>,
+    /// Whether memory limits that history.
+    pub history_full: bool,
     /// What was scarce in the last minute, and for which tenant.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shortage: Option<String>,

@@ -246,8 +246,8 @@ pub enum StoreError {
     )]
     LogTrimmed { first: Index },
     #[error(
-        "the changes before index {first} are no longer kept. To watch, start again with \
-         state=true, which first sends the current keys"
+        "the changes before index {first} are no longer kept. Read the current keys instead; a \
+         watch with state=true sends them first"
     )]
     ChangesForgotten { first: Index },
     /// A bug or a failing disk.

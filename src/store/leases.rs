@@ -1,9 +1,10 @@
 //! The leader expires a lease when its client sends no keep-alive in time.
 //!
 //! The leader keeps the deadlines in memory and proposes a revocation as a command. A new
-//! leader does not know which clients are alive, so it gives each lease its full TTL again. Time
-//! counts only up to the last response of a majority. So a lease may last longer than its TTL, but
-//! never shorter.
+//! leader does not know which clients are alive, so it gives each lease its full TTL again, until
+//! the leader before it reports what was left (`lease_handover` in `consensus`). Time counts only
+//! up to the last response of a majority. So a lease may last longer than its TTL, but never
+//! shorter.
 //!
 //! # Invariants
 //! - EL1 A lease expires only after its TTL has passed without a confirmed keep-alive, while this
@@ -14,13 +15,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
+use bitacora_consensus::RemainingLease;
 use bitacora_consensus::error::ProposeError;
 use bitacora_os::{LockGuard, lock};
 use bitacora_state::command::txn::TxnOp;
 use bitacora_state::command::{Command, Principal};
 use bitacora_state::{Lease, Owner, StateView};
 use bitacora_tasks::{OnError, StopToken, Tasks};
-use bitacora_types::{Index, Key, LeaseId, Term};
+use bitacora_types::{Index, Key, LeaseId, Term, whole_ms};
+use itertools::Itertools as _;
 
 use super::{Role, Store, StoreError};
 
@@ -61,6 +64,8 @@ pub(super) struct LeaseDeadlines {
 struct Deadline {
     at: Duration,
     granted: Index,
+    /// This leader has accepted a keep-alive.
+    is_renewed: bool,
 }
 
 impl LeaseDeadlines {
@@ -87,8 +92,9 @@ impl LeaseDeadlines {
         self.quorum_contact = self.quorum_contact.max(quorum_contact);
         for (id, lease) in view.leases_granted_after(self.newest).take(NEW_LEASES_PER_POLL_MAX) {
             self.newest = Some((lease.granted, id));
-            if !self.is_expiring(id, lease) {
-                self.set(id, lease.granted, Duration::from_millis(lease.ttl_ms));
+            let is_known = self.by_id.get(&id).is_some_and(|it| it.granted == lease.granted);
+            if !is_known && !self.is_expiring(id, lease) {
+                self.set(id, lease.granted, Duration::from_millis(lease.ttl_ms), false);
             }
         }
         // Leases that clients have revoked are dropped before their deadline.
@@ -110,13 +116,47 @@ impl LeaseDeadlines {
     }
 
     /// Sets the remaining time of a lease.
-    fn set(&mut self, id: LeaseId, granted: Index, remaining: Duration) {
+    fn set(&mut self, id: LeaseId, granted: Index, remaining: Duration, is_renewed: bool) {
         let at = self.leader_time.saturating_add(remaining);
-        let deadline = Deadline { at, granted };
+        let deadline = Deadline { at, granted, is_renewed };
         if let Some(before) = self.by_id.insert(id, deadline) {
             self.by_deadline.remove(&(before.at, id));
         }
         self.by_deadline.insert((at, id));
+    }
+
+    /// What is left of the leases from an id on, at the monotonic time `now`.
+    fn report(&self, from: LeaseId, now: Duration) -> impl Iterator<Item = RemainingLease> {
+        let elapsed = now.saturating_sub(self.quorum_contact).min(POLL_INTERVAL + CLOCK_STEP_MAX);
+        let running = self.by_id.range(from..).map(move |(id, Deadline { at, granted, .. })| {
+            let remaining = at.saturating_sub(self.leader_time).saturating_sub(elapsed);
+            let remaining_ms = whole_ms(remaining) + u64::from(!remaining.is_zero());
+            RemainingLease { id: *id, granted: *granted, remaining_ms }
+        });
+        let expired = self.expiring.range(from..);
+        let expired = expired.map(|(id, granted)| RemainingLease {
+            id: *id,
+            granted: *granted,
+            remaining_ms: 0,
+        });
+        running.merge_by(expired, |one, other| one.id < other.id)
+    }
+
+    /// Shortens the leases that had no keep-alive in this term to what the leader before had left.
+    fn inherit(&mut self, view: &StateView, leases: &[RemainingLease], now: Duration) {
+        // The clock of the deadlines will still count this time, which the report has counted too.
+        let lag = now.saturating_sub(self.quorum_contact);
+        for &RemainingLease { id, granted, remaining_ms } in leases {
+            let Some(lease) = view.lease(id).filter(|it| it.granted == granted) else { continue };
+            let is_renewed = self.by_id.get(&id).is_some_and(|deadline| deadline.is_renewed);
+            // A lease that has expired already must not get the lag from each leader.
+            let remaining = Duration::from_millis(remaining_ms);
+            let remaining =
+                if remaining_ms == 0 { remaining } else { remaining.saturating_add(lag) };
+            if !is_renewed && remaining < self.remaining(id, lease) {
+                self.set(id, granted, remaining, false);
+            }
+        }
     }
 
     /// Returns some expired leases, each with the index of the entry that granted it.
@@ -193,6 +233,39 @@ impl Store {
             Ok::<(), Infallible>(())
         };
         tasks.spawn("leases", OnError::StopNode, watch);
+        self.spawn_lease_handover_task(tasks);
+    }
+
+    /// Reports this node's deadlines to its successors, and asks its predecessors for theirs.
+    fn spawn_lease_handover_task(&self, tasks: &Tasks) {
+        let (raft, own) = (self.inner.consensus.raft.clone(), self.inner.leases.clone());
+        let clock = self.inner.os.clock.clone();
+        raft.set_lease_source(move |term, from, limit| {
+            let own = Some(lock(&own)).filter(|own| own.term == term);
+            own.map(|own| own.report(from, clock.monotonic()).take(limit).collect())
+                .unwrap_or_default()
+        });
+        let (store, stop) = (self.clone(), tasks.stop_token());
+        tasks.spawn("lease-handover", OnError::StopNode, async move {
+            let mut queried = None;
+            while stop.sleep(POLL_INTERVAL).await {
+                let term = store.deadlines().map(|(deadlines, _)| deadlines.term);
+                let Some(term) = term.filter(|term| queried != Some(*term)) else { continue };
+                queried = Some(term);
+                let inherit = |leases: &[RemainingLease]| {
+                    let current = store.deadlines().filter(|(it, _)| it.term == term);
+                    if let Some((mut deadlines, view)) = current {
+                        deadlines.inherit(&view, leases, store.monotonic_now());
+                    }
+                };
+                // Both branches are cancel-safe.
+                tokio::select! {
+                    () = raft.query_previous_leases(term, inherit) => {}
+                    () = stop.wait_until_requested() => {}
+                }
+            }
+            Ok::<(), Infallible>(())
+        });
     }
 
     async fn revoke_expired_leases(&self, stop: StopToken) {
@@ -236,7 +309,10 @@ impl Store {
         let mut deadlines = lock(&self.inner.leases);
         let status = raft.status();
         if status.role != Role::Leader {
-            deadlines.clear();
+            // Only the leader of the next term asks for them.
+            if status.term.get() > deadlines.term.get().saturating_add(1) {
+                deadlines.clear();
+            }
             return None;
         }
         // In this order: a majority has responded since the leases in the view were granted.
@@ -275,7 +351,7 @@ impl Store {
         let lease = view.lease(id).filter(|lease| !deadlines.is_expiring(id, *lease));
         let lease = lease.ok_or(StoreError::NoSuchLease(id))?;
         let remaining = ttl_max.min(Duration::from_millis(lease.ttl_ms));
-        deadlines.set(id, lease.granted, remaining);
+        deadlines.set(id, lease.granted, remaining, true);
         Ok(LeaseReport::new(id, lease, remaining))
     }
 
@@ -343,6 +419,21 @@ mod tests {
         assert_eq!(deadlines.remaining(lease.0, view.lease(lease.0).unwrap()), Duration::ZERO);
         deadlines.confirm_revoked(&[lease]);
         assert_eq!(advance_to(&mut deadlines, &view, [700]), []);
+    }
+
+    #[test]
+    fn a_leader_inherits_the_rest_of_a_lease_unless_it_has_renewed_it_el1() {
+        let ((view, lease), mut old) = (one_lease(), LeaseDeadlines::default());
+        advance_to(&mut old, &view, [0, 200, 400]);
+        let rest: Vec<_> = old.report(lease.0, Duration::from_millis(450)).collect();
+        for (is_renewed, expired) in [(false, vec![lease]), (true, Vec::new())] {
+            let mut new = LeaseDeadlines::default();
+            advance_to(&mut new, &view, [0]);
+            new.set(lease.0, lease.1, Duration::from_millis(500), is_renewed);
+            new.inherit(&view, &rest, Duration::from_millis(50));
+            assert_eq!(advance_to(&mut new, &view, [100]), []);
+            assert_eq!(advance_to(&mut new, &view, [200]), expired);
+        }
     }
 
     #[test]

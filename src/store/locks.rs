@@ -286,5 +286,8 @@ pub fn lock_key_range(name: &[u8]) -> KeyRange {
 /// The id of a lease at the end of this key.
 fn parse_lease_id(lock_key_range: &KeyRange, key: &Key) -> Option<LeaseId> {
     let id = key.as_bytes().strip_prefix(lock_key_range.start.as_slice())?;
-    std::str::from_utf8(id).ok()?.parse().ok()
+    let id = std::str::from_utf8(id).ok()?;
+    // etcd's clients write the id as a signed number.
+    let Some(negative) = id.strip_prefix('-') else { return id.parse().ok() };
+    LeaseId::new(negative.parse::<LeaseId>().ok()?.get().wrapping_neg())
 }

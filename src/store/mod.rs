@@ -73,7 +73,7 @@ struct Inner {
     os: Os,
     metrics: Arc<Metrics>,
     me: NodeName,
-    leases: Mutex<LeaseDeadlines>,
+    leases: Arc<Mutex<LeaseDeadlines>>,
     subscriptions: Mutex<Registry>,
 }
 
@@ -109,7 +109,7 @@ impl Store {
         tasks: Tasks,
     ) -> Self {
         let me = consensus.cluster.identity().name.clone();
-        let leases = Mutex::default();
+        let leases = Arc::default();
         let inner = Inner {
             consensus,
             tasks,
@@ -169,6 +169,12 @@ impl Store {
     /// timeout.
     pub fn current_leader<'a>(&self, status: &'a Status) -> Option<&'a Arc<Member>> {
         self.inner.consensus.raft.active_leader(status)
+    }
+
+    /// Whether this node leads a majority, or has recently heard from a leader.
+    pub fn has_leader(&self) -> bool {
+        let status = self.status();
+        self.current_leader(&status).is_some() && self.route_for(&status).is_some()
     }
 
     /// The leader and the term, as this node knows them.

@@ -28,6 +28,9 @@ use super::Store;
 /// other requests: serving one takes some 10 µs.
 const READS_PER_MS: usize = 10;
 
+/// How many changes are matched, or subscriptions woken or removed, before other work gets a turn.
+const STEPS_MAX: usize = 512;
+
 /// Identifies a subscription among those of its [`Subscriber`].
 pub type SubscriptionId = i64;
 
@@ -63,6 +66,12 @@ impl From<KeyRange> for Topic {
 pub(super) struct Registry {
     /// The entries before this index were matched against the idle subscriptions.
     next: Index,
+    /// The entries from `next` to this index are being matched.
+    end: Index,
+    /// How many of their changes are done.
+    matched: usize,
+    /// Whether more entries are applied than matched.
+    is_behind: bool,
     idle: IntervalMap<Point, BTreeMap<(u64, SubscriptionId), Waiter>>,
     /// Each subscription has a clone of its topic.
     topics: BTreeSet<Arc<Topic>>,
@@ -89,32 +98,53 @@ impl Inbox {
 }
 
 impl Registry {
-    /// Matches the entries that were applied since the last call.
+    /// Matches the entries that were applied since the last call, for at most [`STEPS_MAX`].
     fn advance(&mut self, state: &StateView) {
-        let next = state.next_index().max(self.next);
-        let from = std::mem::replace(&mut self.next, next);
-        if from == next || self.idle.is_empty() {
-            return;
-        }
-        self.wake(&Topic::log(), from);
-        let Ok(changes) = state.all_changes(from) else {
-            // Their readers find that the changes are gone.
-            return self.wake(&KeyRange::all().into(), from);
-        };
-        for change in changes {
-            if self.idle.is_empty() {
-                return;
+        let mut steps = STEPS_MAX;
+        while self.next < state.next_index() {
+            if self.next == self.end {
+                (self.end, self.matched) = (state.next_index(), 0);
             }
-            self.wake(&KeyRange::from(&change.key).into(), change.index);
+            if !self.idle.is_empty() && self.match_entries(state, &mut steps).is_none() {
+                break;
+            }
+            self.next = self.end;
         }
+        self.is_behind = self.next < state.next_index();
     }
 
-    /// Makes the idle subscriptions ready that overlap `changed`.
-    fn wake(&mut self, changed: &Topic, at: Index) {
-        let found = self.idle.find_all_overlap(&changed.0);
-        let found: Vec<_> = found.into_iter().map(|(interval, _)| interval.clone()).collect();
-        let waiters = found.iter().filter_map(|interval| self.idle.remove(interval)).flatten();
-        waiters.for_each(|((_, id), Waiter { from, inbox })| inbox.push(id, from.max(at)));
+    /// Continues with the entries up to `end`. `None` if the steps are used up.
+    fn match_entries(&mut self, state: &StateView, steps: &mut usize) -> Option<()> {
+        let (from, end) = (self.next, self.end);
+        self.wake(&Topic::log(), from, steps)?;
+        let Ok(changes) = state.all_changes(from, self.matched) else {
+            // Their readers find that the changes are gone.
+            return self.wake(&KeyRange::all().into(), from, steps);
+        };
+        for change in changes.take_while(|change| change.index < end) {
+            if self.idle.is_empty() {
+                break;
+            }
+            *steps = steps.checked_sub(1)?;
+            self.wake(&KeyRange::from(&change.key).into(), change.index, steps)?;
+            self.matched += 1;
+        }
+        Some(())
+    }
+
+    /// Makes the idle subscriptions ready that overlap `changed`. `None` if the steps are used up.
+    fn wake(&mut self, changed: &Topic, at: Index, steps: &mut usize) -> Option<()> {
+        let found = self.idle.filter_iter(&changed.0).take(*steps + 1);
+        for interval in found.map(|(interval, _)| interval.clone()).collect::<Vec<_>>() {
+            let waiters = self.idle.get_mut(&interval)?;
+            while let Some(first) = waiters.first_entry() {
+                *steps = steps.checked_sub(1)?;
+                let ((_, id), Waiter { from, inbox }) = first.remove_entry();
+                inbox.push(id, from.max(at));
+            }
+            self.idle.remove(&interval);
+        }
+        Some(())
     }
 
     fn insert(&mut self, key: (u64, SubscriptionId), topic: &Topic, waiter: Waiter) {
@@ -180,7 +210,7 @@ impl Subscriber {
         let Some((topic, resumed_at)) = self.subscriptions.get_mut(&id) else { return };
         *resumed_at = from;
         let mut registry = self.store.registry();
-        if from < registry.next {
+        if from < registry.end {
             return self.inbox.push(id, from);
         }
         registry.insert((self.number, id), topic, Waiter { from, inbox: self.inbox.clone() });
@@ -189,7 +219,7 @@ impl Subscriber {
     /// The index after the last applied entry, if no subscription has unread changes.
     pub fn caught_up_to(&self) -> Option<Index> {
         let registry = self.store.registry();
-        lock(&self.inbox.ready).is_empty().then_some(registry.next)
+        (!registry.is_behind && lock(&self.inbox.ready).is_empty()).then_some(registry.next)
     }
 
     /// The index before which a subscription has no unread changes. It may be in the future.
@@ -215,9 +245,22 @@ impl Subscriber {
 
 impl Drop for Subscriber {
     fn drop(&mut self) {
-        let mut registry = lock(&self.store.inner.subscriptions);
-        while let Some((id, (topic, _))) = self.subscriptions.pop_first() {
-            registry.remove((self.number, id), &topic);
+        let (store, number) = (self.store.clone(), self.number);
+        let mut rest = std::mem::take(&mut self.subscriptions).into_iter();
+        let mut remove_some = move || {
+            let mut registry = lock(&store.inner.subscriptions);
+            for (id, (topic, _)) in rest.by_ref().take(STEPS_MAX) {
+                registry.remove((number, id), &topic);
+            }
+            rest.len() > 0
+        };
+        if remove_some() {
+            self.store.inner.tasks.spawn("unsubscribe", OnError::Log, async move {
+                while remove_some() {
+                    tokio::task::yield_now().await;
+                }
+                Ok::<(), Infallible>(())
+            });
         }
     }
 }
@@ -249,7 +292,9 @@ impl Store {
         tasks.spawn("subscriptions", OnError::StopNode, async move {
             let follow = async {
                 while applied.changed().await.is_ok() {
-                    drop(store.registry());
+                    while store.registry().is_behind {
+                        tokio::task::yield_now().await;
+                    }
                 }
             };
             // Both branches are cancel-safe.
@@ -261,7 +306,7 @@ impl Store {
         });
     }
 
-    /// The registry, brought up to the last applied entry.
+    /// The registry, brought up to the last applied entry unless that takes long.
     fn registry(&self) -> LockGuard<'_, Registry> {
         let mut registry = lock(&self.inner.subscriptions);
         self.with_state(|state| registry.advance(state));
@@ -286,7 +331,8 @@ mod tests {
             let mut idle: BTreeMap<SubscriptionId, KeyRange> = BTreeMap::new();
             for (id, (start, end, action)) in (0..).zip(steps) {
                 if let (0, Ok(key)) = (action, Key::new(&start)) {
-                    registry.wake(&KeyRange::from(&key).into(), Index::default());
+                    let changed = KeyRange::from(&key).into();
+                    while registry.wake(&changed, Index::default(), &mut 2).is_none() {}
                     let woken = std::mem::take(&mut *lock(&inbox.ready));
                     let expected = idle.extract_if(.., |_, keys| keys.contains(&key));
                     prop_assert!(woken.into_keys().eq(expected.map(|(id, _)| id)));

@@ -15,7 +15,7 @@ use serde_json::Value as Json;
 use crate::support;
 use support::cluster::{Cluster, Node};
 use support::history::scan_keys;
-use support::http::{get, put};
+use support::http::{get, post, put};
 use support::load::WriteLoad;
 use support::{BITACORA, WAIT_TIMEOUT, consistently, eventually, process};
 
@@ -228,6 +228,35 @@ fn restore_alongside_old_cluster(
     let index = new.header_u64("bitacora-index").unwrap();
     assert!(expected.values().all(|(_, old)| *old < index), "indexes continue: {new}");
     index
+}
+
+#[test]
+fn no_restore_reuses_an_index_or_a_lease_of_an_earlier_cluster_rs2() {
+    let mut cluster = Cluster::start(1, &[]);
+    let (file, directory) = (cluster.path().join("backup"), cluster.path().to_owned());
+    cluster.nodes[0].send(&put("/v1/kv/a", "1")).expect_status(200);
+    expect_exit(&run(&["backup", path(&file), "--url", &cluster.nodes[0].url()]), 0);
+    let acquire = |node: &Node| {
+        let lease = node.send(&post("/v1/leases", r#"{"ttl":"60s"}"#)).field("lease");
+        let lease = lease.as_str().unwrap().to_owned();
+        let lock = node.send(&post(format!("/v1/locks/job?lease={lease}"), "")).expect_status(200);
+        (lease, lock.field("token").as_u64().unwrap())
+    };
+    let (mut lease, mut token) = acquire(&cluster.nodes[0]);
+    for name in ["first", "second"] {
+        cluster.nodes[0].kill();
+        expect_exit(&restore(&file, &directory.join(name), &cluster.nodes[0]), 0);
+        cluster.nodes[0].set_data_dir(&directory.join(name));
+        cluster.nodes[0].start();
+        cluster.wait_until_ready();
+        let node = &cluster.nodes[0];
+        let next = acquire(node);
+        assert!(next.0 > lease && (token + 10_000..1 << 51).contains(&next.1), "{next:?}");
+        node.send(&post(format!("/v1/leases/{lease}/keepalive"), "")).expect_status(404);
+        node.send(&get(format!("/v1/watch?from={}", token + 1))).expect_status(410);
+        node.send(&get(format!("/v1/kv/a?at={token}"))).expect_status(410);
+        (lease, token) = next;
+    }
 }
 
 #[test]

@@ -1,14 +1,20 @@
 //! Tests etcd's watches with large revisions, many watches and a long history.
 
+use std::time::Duration;
+
 use bitacora::api::etcd::proto::watch_request::Request::{CreateRequest, ProgressRequest};
-use bitacora::api::etcd::proto::{Empty, WatchCreateRequest, WatchRequest, WatchResponse};
+use bitacora::api::etcd::proto::{
+    Empty, PutRequest, PutResponse, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest,
+    WatchResponse,
+};
 use prost::Message as _;
 use serde_json::{Value as Json, json};
 
 use crate::support;
-use support::cluster::{Cluster, LEAST_MEMORY, Node};
+use support::cluster::{Cluster, LEAST_MEMORY, Node, SLOW_ELECTIONS};
+use support::consistently;
 use support::grpc::{Client, Stream};
-use support::http::{DEFAULT_TIMEOUT, JsonStream, StreamItem, post, put};
+use support::http::{DEFAULT_TIMEOUT, JsonStream, StreamItem, get, post, put};
 
 /// gRPC's default limit for a message.
 const MESSAGE_MAX_BYTES: usize = 4 << 20;
@@ -86,6 +92,14 @@ fn thousands_of_watches_in_one_stream_catch_up_and_then_report_progress() {
     let mut ids: Vec<_> = responses.filter(|it| !it.created).map(|it| it.watch_id).collect();
     ids.sort();
     assert!(ids.into_iter().eq(0..WATCHES as i64), "each watch gets the change once (EW2)");
+
+    // The watched key is the last of many, and all watches are idle.
+    let keys = (0..2000).map(|number| format!("a/{number}")).chain(["k/b".to_owned()]);
+    let pairs = Json::Object(keys.map(|key| (key, json!(""))).collect());
+    node.send(&post("/write", pairs.to_string())).expect_status(200);
+    stream.send(&WatchRequest { request: Some(ProgressRequest(Empty {})) }, false);
+    let responses = std::iter::repeat_with(|| stream.next::<WatchResponse>().unwrap());
+    assert_eq!(responses.take_while(|response| response.watch_id >= 0).count(), WATCHES);
 }
 
 #[test]
@@ -103,6 +117,39 @@ fn an_idle_watch_outlives_the_history_and_a_resumed_one_does_not() {
     assert_eq!(resume().events.len(), 1, "the history uses what the state leaves free");
     overwrite(8);
     assert!(resume().compact_revision > start_revision);
+    assert!(node.send(&get("/v1/cluster/doctor")).text().contains("short_history"));
     let revision = write(node, "quiet/a", "2");
     assert_eq!(idle.next::<WatchResponse>().unwrap().header.unwrap().revision, revision);
+}
+
+#[test]
+fn a_follower_has_a_write_that_it_has_acknowledged_in_watches_and_serializable_reads() {
+    let cluster = Cluster::start(3, &SLOW_ELECTIONS);
+    let mut client = Client::connect(cluster.nodes[cluster.followers()[0]].port);
+    let mut stream = client.start_call("Watch/Watch");
+    for round in 0..40 {
+        let put = PutRequest { key: b"k".into(), ..PutRequest::default() };
+        let written = client.call::<PutResponse>("KV/Put", &put).unwrap().header;
+        let seen = if round % 2 == 0 {
+            create(&mut stream, prefix("other"));
+            stream.next::<WatchResponse>().unwrap().header
+        } else {
+            let get = RangeRequest { key: put.key, serializable: true, ..RangeRequest::default() };
+            client.call::<RangeResponse>("KV/Range", &get).unwrap().header
+        };
+        assert_eq!(seen.unwrap().revision, written.unwrap().revision);
+    }
+}
+
+#[test]
+#[ignore = "slow: run .ci/night slow"]
+fn a_client_that_pauses_gets_all_events_afterwards() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    // The client reads only while it waits for a response.
+    let mut paused = watch(node, prefix("k"));
+    (0..300).for_each(|number| _ = write(node, &format!("k/{number}"), vec![1; 1000]));
+    let is_open = || node.metric("bitacora_log_tails", "") == 1.0;
+    consistently("the stream stays open", Duration::from_secs(15), is_open);
+    assert!((0..300).all(|_| paused.next::<WatchResponse>().unwrap().events.len() == 1));
 }

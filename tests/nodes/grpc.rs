@@ -284,7 +284,7 @@ fn a_full_node_raises_an_alarm_and_refuses_an_oversized_response() {
     let alarms = |client: &mut Client, action| {
         let response = client.call::<AlarmResponse>(
             "Maintenance/Alarm",
-            &AlarmRequest { action: i32::from(action) },
+            &AlarmRequest { action: i32::from(action), ..AlarmRequest::default() },
         );
         response.map(|response| response.alarms.iter().map(|it| it.alarm).collect::<Vec<_>>())
     };
@@ -294,6 +294,8 @@ fn a_full_node_raises_an_alarm_and_refuses_an_oversized_response() {
         set(&mut client, &key.to_string(), &"x".repeat(1 << 20));
     }
     assert_eq!(alarms(&mut client, AlarmAction::Get), Ok(vec![AlarmType::Nospace.into()]));
+    assert_eq!(cluster.nodes[0].send(&get("/health")).field("reason"), "ALARM NOSPACE");
+    cluster.nodes[0].send(&get("/health?exclude=NOSPACE")).expect_status(200);
     let often = txn_request(vec![range_op(range("a")); 100]);
     let refused = client.call::<TxnResponse>("KV/Txn", &often).unwrap_err();
     assert!(refused.1.contains("more than 9 MiB"), "{refused:?}");
@@ -434,24 +436,28 @@ fn an_observer_of_an_election_gets_each_leader_and_each_of_its_values() {
 }
 
 #[test]
-fn the_watches_of_all_streams_together_have_a_limit() {
+fn a_stream_whose_watches_fill_the_memory_ends_with_a_status_that_clients_retry() {
     let cluster = Cluster::start(1, &LEAST_MEMORY);
-    let mut client = Client::connect(cluster.nodes[0].port);
-    let key = "k".repeat(4096);
-    let (mut first, mut second) =
-        (client.start_call("Watch/Watch"), client.start_call("Watch/Watch"));
-    let create = WatchCreateRequest { key: key.clone().into(), ..Default::default() };
+    let mut stream = Client::connect(cluster.nodes[0].port).start_call("Watch/Watch");
+    let create = WatchCreateRequest { key: vec![1; 4096], ..Default::default() };
     let create = WatchRequest { request: Some(CreateRequest(create)) };
-    let is_refused = |_: &u32| {
-        (0..10).for_each(|_| first.send(&create, false));
-        (0..10).filter(|_| first.next::<WatchResponse>().unwrap().canceled).count() > 0
-    };
-    assert!((0..399).find(is_refused).is_some());
-    // The buffers of the last requests are free again, which is room for a few watches.
-    let refused = (0..20).map(|_| watch(&mut second, &key, 0)).find(|it| it.canceled);
-    // Either the watch or already its message finds no memory.
-    let reason = refused.unwrap().cancel_reason;
-    assert!(reason.contains("too many watches") || reason.contains("memory for"), "{reason}");
+    let status = (0..4000).find_map(|_| {
+        stream.send(&create, false);
+        stream.next::<WatchResponse>().inspect(|it| assert!(!it.canceled)).err()
+    });
+    assert!(status.as_ref().is_some_and(|it| it.0 == 14 && it.1.contains("memory")), "{status:?}");
+}
+
+#[test]
+fn the_largest_value_needs_at_most_three_round_trips_for_flow_control() {
+    let cluster = Cluster::start(1, &[]);
+    let (mut connection, mut head) = (open_raw_http2(cluster.nodes[0].port), [0; 9]);
+    connection.read_exact(&mut head).unwrap();
+    let mut settings = vec![0; head[2].into()];
+    connection.read_exact(&mut settings).unwrap();
+    let window = settings.chunks(6).find(|setting| setting[..2] == [0, 4]).unwrap();
+    let window = u32::from_be_bytes(window[2..].try_into().unwrap()) as usize;
+    assert!(3 * window >= bitacora_types::VALUE_MAX_BYTES, "{window}");
 }
 
 /// A raw HTTP/2 connection. A library would refuse to send these requests.

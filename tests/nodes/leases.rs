@@ -397,3 +397,31 @@ fn invalid_lease_requests_are_refused() {
     node.send(&delete("/v1/leases/%61")).expect_status(200);
     assert_eq!(node.send(&delete("/v1/leases/%61")).expect_status(404).code(), "lease_not_found");
 }
+
+#[test]
+fn a_lease_expires_although_leadership_moves_more_often_than_its_ttl() {
+    let cluster = Cluster::start_three();
+    let node = &cluster.nodes[0];
+    let [abandoned, renewed] = ["abandoned", "renewed"].map(|key| {
+        let lease = grant(node, "5s");
+        node.send(&put(format!("/v1/kv/{key}?lease={lease}"), "")).expect_status(200);
+        lease
+    });
+    let remaining_ms = || {
+        let lease = node.send(&get(format!("/v1/leases/{abandoned}")));
+        (lease.status != 404).then(|| lease.expect_status(200).field("left_ms").as_u64().unwrap())
+    };
+    // One leader stays for a fifth of the TTL, and the next one hands over at once.
+    for transfers in 0.. {
+        assert!(transfers < 20, "each leader has reset the TTL");
+        let Some(start_ms) = remaining_ms() else { break };
+        eventually("a second has passed", WAIT_TIMEOUT, || {
+            node.send(&post(format!("/v1/leases/{renewed}/keepalive"), "")).expect_status(200);
+            remaining_ms().is_none_or(|now_ms| now_ms + 1000 < start_ms).then_some(())
+        });
+        for _ in 0..2 {
+            node.send(&post("/v1/cluster/transfer", "")).expect_status(200);
+        }
+    }
+    assert!(!exists(node, "abandoned") && exists(node, "renewed"));
+}

@@ -25,6 +25,7 @@ mod connections;
 mod disk_full;
 mod doctor;
 mod etcd;
+mod etcd_options;
 mod etcd_watches;
 mod failover;
 mod faults;

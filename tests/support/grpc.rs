@@ -70,6 +70,7 @@ impl Client {
         let package = match method.split_once('/') {
             Some(("Lock", _)) => "v3lockpb",
             Some(("Election", _)) => "v3electionpb",
+            Some(("Health", _)) => "grpc.health.v1",
             _ => "etcdserverpb",
         };
         let mut request = axum::http::Request::post(format!("http://localhost/{package}.{method}"))

@@ -176,6 +176,8 @@ pub struct Report {
     pub applied_index: Option<u64>,
     pub pid: Option<u32>,
     pub uptime_ms: Option<u64>,
+    /// How far back its history reaches.
+    pub history_age_ms: Option<u64>,
 }
 
 /// One page of a list.

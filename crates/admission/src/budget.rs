@@ -113,6 +113,11 @@ impl Account {
         )
     }
 
+    /// Releases all that the connection holds, and ends it.
+    pub fn evict(&self) {
+        self.ledger().evict(self.0.id);
+    }
+
     /// Waits until the connection must end, because others need its resources. Cancel-safe.
     pub async fn evicted(&self) {
         let evicted = pin!(self.0.on_evicted.notified());

@@ -69,8 +69,10 @@ fn format_status(diagnosis: &Diagnosis, urls: &[String]) -> String {
 }
 
 fn table(diagnosis: &Diagnosis) -> String {
-    let head =
-        ["NODE", "URL", "ROLE", "TERM", "COMMIT", "APPLIED", "LAG", "LAST ACK", "UPTIME", "PID"];
+    let head = [
+        "NODE", "URL", "ROLE", "TERM", "COMMIT", "APPLIED", "LAG", "LAST ACK", "HISTORY", "UPTIME",
+        "PID",
+    ];
     let rows: Vec<Vec<String>> = diagnosis.nodes.iter().map(|node| row(node, diagnosis)).collect();
     output::format_table(&head, &rows)
 }
@@ -94,13 +96,14 @@ fn row(node: &ListedMember, diagnosis: &Diagnosis) -> Vec<String> {
         or_dash(report.and_then(|report| report.applied_index)),
         or_dash(node.lag_entries),
         or_dash(node.last_ack_ms.map(|ms| format!("{ms:.0} ms ago"))),
-        or_dash(report.and_then(|report| report.uptime_ms).map(format_uptime)),
+        or_dash(report.and_then(|report| report.history_age_ms).map(format_age)),
+        or_dash(report.and_then(|report| report.uptime_ms).map(format_age)),
         or_dash(report.and_then(|report| report.pid)),
     ]
 }
 
 /// A duration in its largest unit.
-fn format_uptime(ms: u64) -> String {
+fn format_age(ms: u64) -> String {
     let seconds = ms / 1_000;
     match seconds {
         0 => format!("{ms}ms"),
@@ -126,14 +129,14 @@ mod tests {
             "nodes": [
                 {"name": "a", "url": "http://a:5000", "answers": true, "lag_entries": 0,
                  "last_ack_ms": 0.0, "report": {"role": "leader", "term": 3, "commit_index": 9,
-                 "applied_index": 9, "uptime_ms": 61_000, "pid": 7}},
+                 "applied_index": 9, "history_age_ms": 600_000, "uptime_ms": 61_000, "pid": 7}},
                 {"name": "b", "url": "http://b:5000", "answers": false, "lag_entries": 4},
             ],
         });
         let expected = "\
-NODE  URL            ROLE    TERM  COMMIT  APPLIED  LAG  LAST ACK  UPTIME  PID
-a     http://a:5000  leader  3     9       9        0    0 ms ago  61s     7
-b     http://b:5000  silent  -     -       -        4    -         -       -
+NODE  URL            ROLE    TERM  COMMIT  APPLIED  LAG  LAST ACK  HISTORY  UPTIME  PID
+a     http://a:5000  leader  3     9       9        0    0 ms ago  10m      61s     7
+b     http://b:5000  silent  -     -       -        4    -         -        -       -
 
 warning: a leads in term 3, according to a
   warning   no node may fail
@@ -156,10 +159,7 @@ warning: a leads in term 3, according to a
 
     #[test]
     fn uptime_uses_one_unit() {
-        assert_eq!(
-            [format_uptime(7), format_uptime(61_000), format_uptime(600_000)],
-            ["7ms", "61s", "10m"]
-        );
-        assert_eq!([format_uptime(7_200_000), format_uptime(200_000_000)], ["2h", "2d"]);
+        assert_eq!([format_age(7), format_age(61_000), format_age(600_000)], ["7ms", "61s", "10m"]);
+        assert_eq!([format_age(7_200_000), format_age(200_000_000)], ["2h", "2d"]);
     }
 }

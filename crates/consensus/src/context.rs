@@ -1,6 +1,6 @@
 //! What all parts of consensus use: identity, clock, disk, transport, tasks and metrics.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bitacora_config::TimingConfig;
 use bitacora_os::Os;
@@ -10,10 +10,25 @@ use bitacora_peer::envelope::NodeIdentity;
 use bitacora_state::HistoryLimit;
 use bitacora_tasks::Tasks;
 use bitacora_telemetry::Metrics;
-use bitacora_types::NodeName;
+use bitacora_types::{Index, LeaseId, NodeName, Term};
+use tokio::sync::watch;
 
 use super::spans::ReplicationSpans;
 use super::transcript::Transcript;
+
+/// What was left of a lease when its leader last had a majority.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RemainingLease {
+    /// The lease.
+    pub id: LeaseId,
+    /// The index of the entry that granted it.
+    pub granted: Index,
+    /// The rest of its TTL, rounded up.
+    pub remaining_ms: u64,
+}
+
+/// See [`crate::raft::Raft::set_lease_source`].
+type LeaseSource = Box<dyn Fn(Term, LeaseId, usize) -> Vec<RemainingLease> + Send + Sync>;
 
 /// Dependencies shared by all consensus components of a node.
 pub(crate) struct Context {
@@ -29,6 +44,9 @@ pub(crate) struct Context {
     pub(crate) spans: ReplicationSpans,
     pub(crate) transcript: Transcript,
     pub(crate) health: DiskHealth,
+    pub(crate) lease_source: OnceLock<LeaseSource>,
+    /// The last term in which this node has asked for the leases of the leader before.
+    pub(crate) leases_inherited: watch::Sender<Term>,
 }
 
 #[cfg(test)]
@@ -66,6 +84,8 @@ pub(crate) mod tests {
             me: NodeIdentity { cluster: ClusterId::from_bytes([1; 16]), node: RaftId::new(1) },
             name: "node1".parse().unwrap(),
             timing: TimingConfig::default(),
+            lease_source: OnceLock::new(),
+            leases_inherited: watch::Sender::default(),
             history: HistoryLimit::of_bytes(1 << 20),
             os: Os::system(),
             transport: Arc::new(NoPeers),

@@ -56,6 +56,8 @@ pub(crate) enum ControlRequest {
     },
     /// From a leader: how much space does your disk have?
     DiskSpace { cluster_id: String },
+    /// From a new leader: if you led in this term, what was left of the leases from this id on?
+    RemainingLeases { cluster_id: String, term: u64, from: u64 },
     /// This is what I know about all disks. What do you know? Asked by a node that has just
     /// started, and regularly by a leader.
     Acknowledged { cluster_id: String, durability: DurabilityReport },
@@ -64,6 +66,10 @@ pub(crate) enum ControlRequest {
     /// is corrupt, and it does not know what it had acknowledged.
     CheckRejoin { cluster_id: String, raft_id: u64, term: u64, index: u64 },
 }
+
+/// The id of a lease, the index of its grant, and its remaining TTL in milliseconds.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LeaseRecord(pub(crate) u64, pub(crate) u64, pub(crate) u64);
 
 /// What a node knows about the disks of all members.
 #[derive(Clone, Serialize, Deserialize)]
@@ -133,6 +139,7 @@ impl ControlRequest {
             Self::Hello
             | Self::Join { .. }
             | Self::Invite { .. }
+            | Self::RemainingLeases { .. }
             | Self::CheckMembership { .. } => CALL_TIMEOUT,
             Self::DiskSpace { .. } | Self::Acknowledged { .. } => POLL_TIMEOUT,
             Self::Admit { .. }
@@ -180,6 +187,9 @@ pub(crate) struct ControlResponse {
     /// The disk space of the responding node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) disk: Option<DiskSpace>,
+    /// The leases that the responding node had as a leader.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) leases: Vec<LeaseRecord>,
     /// The newest format that the responding node reads.
     pub(crate) format: u8,
     /// What the responding node knows about the disks of all members.
@@ -214,6 +224,7 @@ impl ControlResponse {
             members: Vec::new(),
             membership: None,
             disk: None,
+            leases: Vec::new(),
             format: Format::NEWEST.get(),
             durability: None,
             wall_unix_ms: None,

@@ -16,6 +16,7 @@
 //! | `spans` | the spans of replication in traces |
 //! | `context` | clock, disk, transport, tasks and metrics, for all directories |
 //! | `control` | RPCs between nodes outside of raft |
+//! | `lease_handover` | the remaining TTLs of leases, from one leader to the next |
 //! | `upgrade` | newer formats of entries, once all members know them |
 //! | `monitor` | metrics, log lines about the leader, and when a snapshot is due |
 //! | `fuzzing` | what the fuzzer checks |
@@ -30,6 +31,7 @@ pub mod disk_space;
 pub mod followers;
 pub mod identity;
 pub mod leadership;
+mod lease_handover;
 pub mod members;
 mod monitor;
 pub mod raft;
@@ -41,7 +43,7 @@ mod upgrade;
 #[cfg(any(test, feature = "test-util"))]
 pub mod fuzzing;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bitacora_config::Config;
 use bitacora_os::Os;
@@ -56,8 +58,10 @@ use bitacora_tasks::Tasks;
 use bitacora_telemetry::{Metrics, TraceContext};
 use bitacora_types::{Position, RaftId, whole_ms};
 use bytes::Bytes;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
+pub use self::context::RemainingLease;
 pub use self::raft::error;
 pub use self::status::{Member, Members, Role, Status};
 
@@ -129,8 +133,8 @@ impl Consensus {
             name: identity.name.clone(),
             timing: config.timing,
             history: HistoryLimit {
-                total_bytes: config.log.changes_max_bytes,
                 max_age_ms: whole_ms(config.log.history_max_age),
+                ..HistoryLimit::of_bytes(config.log.changes_max_bytes)
             },
             os: parts.os,
             transport: parts.transport,
@@ -139,6 +143,8 @@ impl Consensus {
             spans: parts.spans,
             transcript: Transcript::new(config.telemetry.language),
             health: parts.health,
+            lease_source: OnceLock::new(),
+            leases_inherited: watch::Sender::default(),
         };
         // The disk of a node with a log may have lost votes. Such a node campaigns only
         // after its disk is confirmed (`members::lost_entries`).

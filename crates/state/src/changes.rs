@@ -21,17 +21,16 @@ use imbl::{OrdSet, Vector};
 
 use crate::command::txn::KeyRange;
 
-/// Memory of a change, besides its key and its former value: 56 bytes in the list, 64 in the index,
-/// 64 before the former value in its buffer, and what the allocator adds. The state, or the next
-/// change, shares the new value.
-const CHANGE_OVERHEAD_BYTES: u64 = 256;
+/// Memory of a change, besides its key and its former value: 56 bytes in the list, about as many in
+/// the index, 64 before the former value in its buffer, and what the allocator adds. The state, or
+/// the next change, shares the new value. A key has the same overhead, so a deletion makes room for
+/// its own changes.
+const CHANGE_OVERHEAD_BYTES: u64 = 192;
 
 /// More changes of one entry are sorted by key, which finds the duplicates among them.
 const UNSORTED_MAX: usize = 256;
 /// A search in the index takes about as long as this many steps.
 const STEPS_PER_SEEK: usize = if cfg!(test) { 2 } else { 16 };
-/// However large the state is, the history may use its limit divided by this.
-const RESERVED_DIVISOR: u64 = 10;
 
 /// A compaction keeps this number of changes, because some watches may not have sent them yet.
 const RETAINED_MIN: usize = if cfg!(test) { 2 } else { 1000 };
@@ -74,22 +73,26 @@ impl KeyChange {
 /// How much history a node keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HistoryLimit {
-    /// The memory of the state and the history together. The history gets what is free, and at
-    /// least a tenth.
+    /// The memory of the state and the history together. The history gets what the keys leave free
+    /// of four fifths, and what the recorded writes leave free of the rest, at least half of it.
     pub total_bytes: u64,
+    /// The most that the history alone may take.
+    pub max_bytes: u64,
     /// Older changes are removed like compacted ones, by the clocks in the entries.
     pub max_age_ms: u64,
 }
 
 impl HistoryLimit {
-    /// A limit on memory alone.
+    /// A limit on the total memory alone.
     pub const fn of_bytes(total_bytes: u64) -> Self {
-        Self { total_bytes, max_age_ms: u64::MAX }
+        Self { total_bytes, max_bytes: u64::MAX, max_age_ms: u64::MAX }
     }
 
-    /// The memory of the history beside a state of this size.
-    pub(super) fn free_bytes(self, state_bytes: u64) -> u64 {
-        self.total_bytes.saturating_sub(state_bytes).max(self.total_bytes / RESERVED_DIVISOR)
+    /// The memory of the history beside keys and recorded writes of these sizes.
+    pub(super) fn free_bytes(self, key_bytes: u64, write_bytes: u64) -> u64 {
+        let own = self.total_bytes / 5;
+        let beside_keys = self.total_bytes.saturating_sub(own).saturating_sub(key_bytes);
+        beside_keys.saturating_add(own.saturating_sub(write_bytes).max(own / 2)).min(self.max_bytes)
     }
 }
 
@@ -109,6 +112,8 @@ pub(super) struct ChangeHistory {
     bytes: u64,
     /// The memory of all changes that were evicted.
     evicted_bytes: u64,
+    /// Whether the last eviction was for memory.
+    pub(super) is_full: bool,
     pub(super) limit: HistoryLimit,
 }
 
@@ -129,6 +134,7 @@ impl From<Index> for ChangeHistory {
             entry_changes: Vec::new(),
             bytes: 0,
             evicted_bytes: 0,
+            is_full: false,
             limit: HistoryLimit::of_bytes(u64::MAX),
         }
     }
@@ -281,19 +287,23 @@ impl ChangeHistory {
         self.list.push_back(change);
     }
 
-    /// Evicts the changes that do not fit beside the state (KC2), and some of those that are before
-    /// `compacted` or too old.
-    pub(super) fn trim(&mut self, state_bytes: u64, compacted: Index, now_unix_ms: u64) {
-        let max_bytes = self.limit.free_bytes(state_bytes);
+    /// Evicts the changes beyond `max_bytes` (KC2), and some of those that are before `compacted`
+    /// or too old. `newest` is the index and the wall clock of an entry whose changes stay,
+    /// because watches have not seen them yet.
+    pub(super) fn trim(&mut self, max_bytes: u64, compacted: Index, newest: Option<(Index, u64)>) {
+        let now_unix_ms = newest.map_or(0, |(_, wall_unix_ms)| wall_unix_ms);
         let expired_unix_ms = now_unix_ms.saturating_sub(self.limit.max_age_ms);
         let mut left = self.list.len().saturating_sub(RETAINED_MIN).min(TRIM_BATCH_MAX);
-        while let Some(first) = self.list.front() {
+        while let Some(first) = self.list.front()
+            && newest.is_none_or(|(index, _)| first.index < index)
+        {
             let is_old = first.index < compacted.max(self.complete_from)
                 || first.wall_unix_ms < expired_unix_ms;
             if self.bytes <= max_bytes && !(is_old && left > 0) {
                 return;
             }
             left = left.saturating_sub(1);
+            self.is_full = !is_old || (self.is_full && first.index < self.complete_from);
             self.bytes = self.bytes.saturating_sub(first.estimated_bytes());
             self.evicted_bytes = self.evicted_bytes.saturating_add(first.estimated_bytes());
             self.complete_from = first.index.next();

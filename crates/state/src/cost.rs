@@ -34,7 +34,7 @@ struct Estimate<'a> {
 impl Estimate<'_> {
     fn add_txn(&mut self, txn: &Txn) {
         for condition in &txn.conditions {
-            self.add_range(&condition.keys, usize::MAX, |_| 0);
+            self.add_range(&condition.keys, usize::MAX, |_| condition.operand.value_len());
         }
         for op in txn.then.iter().chain(&txn.otherwise) {
             match op {
@@ -47,7 +47,10 @@ impl Estimate<'_> {
                 TxnOp::Revoke { lease, .. } => {
                     self.add(self.state.lease(*lease).map_or(1, |it| u64::from(it.key_count) + 1));
                 }
-                TxnOp::Add { .. } | TxnOp::Grant { .. } | TxnOp::Compact { .. } => self.add(1),
+                TxnOp::Add { .. }
+                | TxnOp::Scan { .. }
+                | TxnOp::Grant { .. }
+                | TxnOp::Compact { .. } => self.add(1),
                 TxnOp::Txn(txn) | TxnOp::Branch(txn) => {
                     self.add(1);
                     self.add_txn(txn);
@@ -56,7 +59,7 @@ impl Estimate<'_> {
         }
     }
 
-    fn add_range(&mut self, keys: &KeyRange, limit: usize, bytes: fn(&KeyEntry) -> usize) {
+    fn add_range(&mut self, keys: &KeyRange, limit: usize, bytes: impl Fn(&KeyEntry) -> usize) {
         self.add(if keys.single_key().is_some() { 1 } else { RANGE_COST_MIN });
         for (_, entry) in self.state.range(keys).take(limit) {
             if self.units >= self.max {

@@ -24,6 +24,16 @@ impl StateView {
         self.changes.complete_from()
     }
 
+    /// The wall clock in the entry of the oldest change, in milliseconds since 1970.
+    pub fn history_start_unix_ms(&self) -> Option<u64> {
+        self.changes.iter().next().map(|change| change.wall_unix_ms)
+    }
+
+    /// Whether the oldest changes were evicted for memory, and not by their age or a compaction.
+    pub fn is_history_full(&self) -> bool {
+        self.changes.is_full
+    }
+
     /// Number of changes that are kept.
     pub fn history_len(&self) -> u64 {
         self.changes.len()
@@ -91,13 +101,14 @@ impl StateView {
         Either::Right(merged.filter_map(|sequence| self.changes.get(sequence)))
     }
 
-    /// All changes from the entry `from` on.
+    /// All changes from the entry `from` on, without the first `skipped` ones.
     pub fn all_changes(
         &self,
         from: Index,
+        skipped: usize,
     ) -> Result<impl Iterator<Item = &KeyChange>, HistoryCompacted> {
         self.check_retained(from)?;
-        Ok(self.changes.since(self.changes.sequence(from)))
+        Ok(self.changes.since(self.changes.sequence(from).saturating_add(skipped as u64)))
     }
 
     /// The changes of a key in entries before `end`, the newest first. Older ones may be evicted.
@@ -142,14 +153,14 @@ impl StateView {
         self.applied().map_or(Index::default(), |applied| applied.index.next())
     }
 
-    /// The memory that the history cannot use: that of the state and of the recorded writes.
-    pub fn resident_bytes(&self) -> u64 {
-        self.estimated_bytes().saturating_add(self.writes.estimated_bytes())
+    /// The memory that the history may take beside this state.
+    pub(super) fn history_max_bytes(&self, limit: HistoryLimit) -> u64 {
+        limit.free_bytes(self.estimated_bytes(), self.writes.estimated_bytes())
     }
 
     pub(super) fn set_history_limit(&mut self, limit: HistoryLimit) {
         self.changes.limit = limit;
-        self.changes.trim(self.resident_bytes(), Index::default(), 0);
+        self.changes.trim(self.history_max_bytes(limit), Index::default(), None);
     }
 
     fn check_retained(&self, from: Index) -> Result<(), HistoryCompacted> {

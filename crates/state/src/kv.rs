@@ -16,7 +16,7 @@ use super::leases::Leases;
 use super::tokens::Tokens;
 use crate::Owner;
 use crate::command::Format;
-use crate::command::txn::KeyRange;
+use crate::command::txn::{KeyRange, KeySnapshot};
 
 /// Memory of a key, besides its bytes and its value: 32 bytes in tree nodes that are about 60 %
 /// full, 64 before the value in its buffer, and what the allocator adds to buffers of usual
@@ -123,6 +123,11 @@ impl StateView {
     /// The keys of a range, in order. They are looked up while the iterator runs.
     pub fn range(&self, keys: &KeyRange) -> impl Iterator<Item = (&Key, &KeyEntry)> {
         self.map.range::<_, [u8]>(keys.bounds())
+    }
+
+    /// The keys of a range as they are now. O(1).
+    pub(super) fn snapshot(&self, keys: KeyRange) -> KeySnapshot {
+        KeySnapshot { map: self.map.clone(), keys }
     }
 
     /// All keys in order.

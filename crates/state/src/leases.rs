@@ -15,8 +15,8 @@ use super::kv::{ChangeSource, StateView};
 use crate::Owner;
 use crate::command::txn::{KeyRange, TxnError};
 
-/// Maximum keys of a lease. They are removed in one entry, and other requests wait meanwhile.
-const KEYS_MAX: u32 = 10_000;
+/// Maximum keys of a lease. They are removed in one entry, and other writes wait meanwhile.
+const KEYS_MAX: u32 = 250_000;
 /// The state can choose the ids of up to 2^12 new leases in one log entry.
 const ID_SEQUENCE_BITS: u32 = 12;
 
@@ -75,7 +75,8 @@ impl Leases {
 
     fn next_sequential_id(&self, at: Index) -> Option<LeaseId> {
         let first = at.get().max(1) << ID_SEQUENCE_BITS;
-        let (first, end) = (LeaseId::new(first)?, LeaseId::new(first + (1 << ID_SEQUENCE_BITS))?);
+        let end = LeaseId::new(first.checked_add(1 << ID_SEQUENCE_BITS)?)?;
+        let first = LeaseId::new(first)?;
         let Some((last, _)) = self.by_id.range(first..end).next_back() else { return Some(first) };
         LeaseId::new(last.get().saturating_add(1)).filter(|next| *next < end)
     }

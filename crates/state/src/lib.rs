@@ -40,6 +40,7 @@ pub use self::tokens::{TOKENS_MAX, Token};
 
 use bitacora_types::{Key, Position, Value};
 
+use self::changes::ChangeHistory;
 use self::kv::ChangeSource;
 use self::tokens::Tokens;
 use crate::command::txn::{Txn, TxnKind};
@@ -78,13 +79,18 @@ impl State {
         let outcome = self.execute(source, command);
         let state = &mut self.current;
         state.changes.finish_entry();
-        state.changes.trim(state.resident_bytes(), state.compacted_index, wall_unix_ms);
+        let max_bytes = state.history_max_bytes(state.changes.limit);
+        state.changes.trim(max_bytes, state.compacted_index, Some((at.index, wall_unix_ms)));
         outcome
     }
 
-    /// Removes all tokens. They belong to the cluster that has created them.
-    pub fn clear_auth_tokens(&mut self) {
-        self.current.tokens = Tokens::default();
+    /// Makes this the first state of a new cluster, which continues after `at`. All earlier
+    /// revisions are compacted, and the tokens of the old cluster are removed.
+    pub fn start_new_cluster(&mut self, at: Position) {
+        let state = &mut self.current;
+        state.advance_applied(at);
+        (state.tokens, state.compacted_index) = (Tokens::default(), at.index);
+        state.changes = ChangeHistory::from(at.index.next());
     }
 
     /// Limits the history. There is no limit before the first call.

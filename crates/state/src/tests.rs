@@ -309,6 +309,17 @@ fn a_branch_checks_the_state_before_its_entry() {
 }
 
 #[test]
+fn a_scan_has_the_keys_at_its_point_of_the_transaction() {
+    let scan = || TxnOp::Scan { keys: KeyRange::prefix("a".into()) };
+    let put = |name| TxnOp::Put { key: key(name), value: value(""), lease: None };
+    let delete = TxnOp::Delete { keys: KeyRange::all() };
+    let ops = vec![put("a1"), scan(), put("a2"), put("b"), scan(), delete, scan()];
+    let (_, outcomes) = run(&[Some(proposal(Command::Txn(ops.into())))]);
+    let [Outcome::Txn(result)] = &outcomes[..] else { unreachable!() };
+    assert!(result.snapshots().into_iter().map(|keys| keys.iter().count()).eq([1, 2, 0]));
+}
+
+#[test]
 fn revoked_keys_count_as_deleted_ones() {
     let leases = [1, 2].map(LeaseId::new);
     let fill = |lease: Option<LeaseId>| {
@@ -535,6 +546,10 @@ fn model_read(model: &Model, op: &TxnOp) -> TxnOpResult {
             items.truncate(limit);
             TxnOpResult::Listed { items, next }
         }
+        TxnOp::Scan { keys } => {
+            let map = model.keys.clone().into_iter().collect();
+            TxnOpResult::Scanned(command::txn::KeySnapshot { map, keys: keys.clone() })
+        }
         _ => unreachable!("the others change something"),
     }
 }
@@ -575,7 +590,7 @@ fn model_txn(
             TxnOp::Delete { keys } => {
                 TxnOpResult::Deleted { count: model.remove_all(|key, _| in_range(keys, key)) }
             }
-            TxnOp::Get { .. } | TxnOp::List { .. } => model_read(model, op),
+            TxnOp::Get { .. } | TxnOp::List { .. } | TxnOp::Scan { .. } => model_read(model, op),
             TxnOp::Update { key, value, lease } => {
                 let Some(found) = model.keys.get(key).cloned() else {
                     return Err(TxnError::NoSuchKey(key.clone()));
@@ -819,21 +834,37 @@ fn thousands_of_changes_are_found_again_kc2() {
 #[test]
 fn the_history_gets_the_memory_that_is_free_and_ends_at_its_age() {
     let mut state = State::new();
-    state.set_history_limit(HistoryLimit { total_bytes: 100_000, max_age_ms: 60_000 });
+    state.set_history_limit(HistoryLimit::of_bytes(100_000));
     let mut write = |name: &str, length| {
         let entry = put(name, &"v".repeat(length), Precondition::None);
         let position = at(state.current().next_index().get());
         state.apply(position, entry.map(|entry| Proposal { wall_unix_ms: 0, ..entry }));
         state.current().history_len()
     };
-    assert_eq!((0..200).map(|_| write("hot", 741)).max(), Some(99));
-    assert_eq!(write("large", 200_000), 10, "a tenth is reserved");
+    assert_eq!((0..200).map(|_| write("hot", 805)).max(), Some(99));
+    assert_eq!(write("large", 200_000), 20, "a fifth is reserved");
     let start = state.current().history_start();
-    state.set_history_limit(HistoryLimit { total_bytes: u64::MAX, max_age_ms: 60_000 });
+    state
+        .set_history_limit(HistoryLimit { max_age_ms: 60_000, ..HistoryLimit::of_bytes(u64::MAX) });
     for (wall_unix_ms, evicted) in [(60_000, 0), (60_001, 1)] {
         let entry = put("hot", "", Precondition::None).map(|it| Proposal { wall_unix_ms, ..it });
         state.apply(at(state.current().next_index().get()), entry);
         assert_eq!(state.current().history_start().get(), start.get() + evicted);
+    }
+}
+
+#[test]
+fn the_deletion_of_a_full_state_fits_into_the_history() {
+    let names: Vec<_> = (0..400).map(|number| format!("{number:08}")).collect();
+    let fill = write(&names.iter().map(|name| (&**name, "")).collect::<Vec<_>>());
+    let delete = Command::Txn(vec![TxnOp::Delete { keys: KeyRange::all() }].into());
+    let mut state = State::new();
+    state.set_history_limit(HistoryLimit::of_bytes(100_000));
+    for (index, entry) in
+        (0..).zip([fill, Some(proposal(delete)), put("a", "", Precondition::None)])
+    {
+        state.apply(at(index), entry);
+        assert!(state.current().history_start().get() <= index.min(1), "{index}");
     }
 }
 
@@ -894,7 +925,8 @@ fn there_are_at_most_10000_tokens_and_without_them_the_state_is_as_before() {
     let mut empty = State::new();
     empty.apply(at(20_002), None);
     assert_ne!(state.current().hash(), empty.current().hash());
-    state.clear_auth_tokens();
+    state.start_new_cluster(at(30_000));
+    empty.start_new_cluster(at(30_000));
     assert_eq!(state.current().hash(), empty.current().hash());
     assert_eq!(state.current().estimated_bytes(), 0);
 }
@@ -1228,7 +1260,7 @@ proptest! {
         for ((index, then), place) in (0..).map(Index::new).zip(&seen).zip(0_usize..) {
             let range: Vec<_> = now.range_at(index, &keys).unwrap().collect();
             prop_assert_eq!(range, then.range(&keys).collect::<Vec<_>>());
-            let matching = now.all_changes(index).unwrap().filter(|it| keys.contains(&it.key));
+            let matching = now.all_changes(index, 0).unwrap().filter(|it| keys.contains(&it.key));
             let (indexed, _) = now.changes(index, &keys, usize::MAX, usize::MAX).unwrap();
             prop_assert!(matching.eq(&indexed), "KC3");
             let before = place.checked_sub(1).map(|place| &seen[place]);

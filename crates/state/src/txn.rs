@@ -7,16 +7,19 @@ use bitacora_types::{Index, Key, KeyEntry, LeaseId, Value};
 
 use super::kv::{ChangeSource, StateView};
 use super::leases::Lease;
-use crate::Owner;
 use crate::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnOp, TxnOpResult, TxnResult,
 };
+use crate::{BYTES_PER_COST_UNIT, Owner};
 
-/// Maximum number of keys in all ranges of a transaction.
+/// Maximum number of keys that a transaction lists.
 const KEYS_MAX: usize = 10_000;
 /// Maximum number of keys that a transaction deletes by ranges and by revoking leases.
 const DELETED_MAX: usize = if cfg!(test) { 12_000 } else { 250_000 };
-/// Maximum number of bytes that a transaction reads or compares.
+/// Maximum number of keys that the conditions of a transaction compare. A long value counts once
+/// more for each [`BYTES_PER_COST_UNIT`].
+const COMPARED_MAX: usize = DELETED_MAX;
+/// Maximum number of bytes that a transaction returns or copies.
 const READ_MAX_BYTES: usize = 2 << 20;
 /// Maximum length of a number with white space around it.
 const NUMBER_MAX_BYTES: usize = 64;
@@ -32,7 +35,9 @@ pub(super) fn execute(
     txn: &Txn,
 ) -> Result<TxnResult, TxnError> {
     let (keys_left, deleted_left, bytes_left) = (KEYS_MAX, DELETED_MAX, READ_MAX_BYTES);
-    Executor { state, before, source, keys_left, deleted_left, bytes_left }.txn(txn, None)
+    let compared_left = COMPARED_MAX as u64;
+    Executor { state, before, source, keys_left, deleted_left, compared_left, bytes_left }
+        .txn(txn, None)
 }
 
 impl StateView {
@@ -56,6 +61,7 @@ struct Executor<'a> {
     source: ChangeSource,
     keys_left: usize,
     deleted_left: usize,
+    compared_left: u64,
     bytes_left: usize,
 }
 
@@ -76,19 +82,19 @@ impl Executor<'_> {
         condition: &Condition,
         state: Option<&StateView>,
     ) -> Result<bool, TxnError> {
-        let compared = match &condition.operand {
-            Operand::Value(value) => value.as_bytes().len(),
-            Operand::Number(..) | Operand::Integer(_) => 0,
-        };
-        let mut seen = 0_usize;
-        let entries = state.unwrap_or(self.state).range(&condition.keys).take(self.scan_limit());
-        let holds = entries.map(|(_, entry)| entry).all(|entry| {
-            seen = seen.saturating_add(1);
-            compare(condition, Some(entry))
-        });
-        self.charge_keys(seen)?;
-        self.charge_bytes(seen.saturating_mul(compared))?;
-        Ok(if seen == 0 { compare(condition, None) } else { holds })
+        let mut entries = state.unwrap_or(self.state).range(&condition.keys).peekable();
+        if entries.peek().is_none() {
+            return Ok(compare(condition, None));
+        }
+        let cost = 1 + condition.operand.value_len() as u64 / BYTES_PER_COST_UNIT;
+        for (_, entry) in entries {
+            let left = self.compared_left.checked_sub(cost);
+            self.compared_left = left.ok_or(TxnError::TooManyKeys(COMPARED_MAX))?;
+            if !compare(condition, Some(entry)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     fn op(&mut self, op: &TxnOp) -> Result<TxnOpResult, TxnError> {
@@ -139,6 +145,7 @@ impl Executor<'_> {
                 Ok(TxnOpResult::Got(Some((key.clone(), entry))))
             }
             TxnOp::List { keys, limit } => self.list(keys, *limit),
+            TxnOp::Scan { keys } => Ok(TxnOpResult::Scanned(self.state.snapshot(keys.clone()))),
             TxnOp::Txn(txn) => self.txn(txn, None).map(TxnOpResult::Txn),
             TxnOp::Branch(txn) => self.txn(txn, Some(self.before)).map(TxnOpResult::Txn),
         }
@@ -163,6 +170,10 @@ impl Executor<'_> {
             return Ok(TxnOpResult::Revoked { keys: None });
         }
         let keys: Vec<Key> = self.state.lease_keys(lease).cloned().collect();
+        if granted.is_some() {
+            // The lease has expired, and the leader has chosen how many end in this entry.
+            self.deleted_left = DELETED_MAX;
+        }
         let count = self.remove_all(&keys)?;
         self.state.leases.remove(lease);
         Ok(TxnOpResult::Revoked { keys: Some(count) })
@@ -218,9 +229,12 @@ fn item_bytes(key: &Key, entry: &KeyEntry) -> usize {
 }
 
 fn compare(condition: &Condition, entry: Option<&KeyEntry>) -> bool {
+    // The ids of leases have etcd's order.
+    let signed = |one: u64, other: u64| one.cast_signed().cmp(&other.cast_signed());
     let found = match (&condition.operand, entry) {
         (Operand::Value(_), None) => return false,
         (Operand::Value(wanted), Some(entry)) => entry.value().as_bytes().cmp(wanted.as_bytes()),
+        (Operand::Number(Field::Lease, wanted), None) => signed(0, *wanted),
         (Operand::Number(_, wanted), None) => 0.cmp(wanted),
         (Operand::Integer(wanted), None) => 0.cmp(wanted),
         (Operand::Integer(wanted), Some(entry)) => match parse_integer(entry.value()) {
@@ -231,7 +245,7 @@ fn compare(condition: &Condition, entry: Option<&KeyEntry>) -> bool {
             Field::Version => entry.metadata().version.cmp(wanted),
             Field::CreateIndex => entry.metadata().create_index.get().cmp(wanted),
             Field::ModifyIndex => entry.metadata().modify_index.get().cmp(wanted),
-            Field::Lease => entry.metadata().lease.map_or(0, LeaseId::get).cmp(wanted),
+            Field::Lease => signed(entry.metadata().lease.map_or(0, LeaseId::get), *wanted),
         },
     };
     match condition.relation {

@@ -315,6 +315,9 @@ table! {
         max: Gauge [] = "bitacora_state_max_bytes"
             "The limit of this size: a quarter of `memory_max_bytes`. At the limit, the leader \
              refuses writes.";
+        history_start: Gauge [] = "bitacora_history_start_timestamp_seconds"
+            "Unix time of the oldest change that watches and historical reads can reach; 0 if \
+             there is none.";
         snapshots: Counter [SnapshotOp OkOrError] = "bitacora_snapshots_total"
             "Snapshots created (also as scheduled backups), sent and installed, by result.";
         snapshot_duration: Histogram(Long) [SnapshotOp] = "bitacora_snapshot_duration_seconds"

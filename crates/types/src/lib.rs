@@ -137,7 +137,7 @@ pub enum ValidationError {
     NodeUrl(String, &'static str),
     #[error("a node URL may have at most {NODE_URL_MAX_BYTES} bytes; this one has {0}")]
     NodeUrlTooLong(usize),
-    #[error("{0:?} is not the id of a lease: 1 to 16 hexadecimal digits, at most 7fffffffffffffff")]
+    #[error("{0:?} is not the id of a lease: 1 to 16 hexadecimal digits, not all zero")]
     LeaseId(String),
     #[error("{0:?} is not a duration like 500ms, 2s, 1m or 24h")]
     Duration(String),
@@ -233,15 +233,15 @@ impl FromStr for WriteId {
     }
 }
 
-/// The id of a lease, from 1 to 2^63-1, so that it fits into a signed number of etcd's API. As text
-/// it has 16 hexadecimal digits.
+/// The id of a lease, which is not 0. etcd's API shows its bits as a signed number. As text it has
+/// 16 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(NonZeroU64);
 
 impl LeaseId {
     /// Checks the number.
     pub fn new(number: u64) -> Option<Self> {
-        NonZeroU64::new(number).filter(|id| id.get() <= i64::MAX.cast_unsigned()).map(Self)
+        NonZeroU64::new(number).map(Self)
     }
 
     /// The number.

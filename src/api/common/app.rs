@@ -116,6 +116,9 @@ pub(crate) struct Caches {
     /// This node knows all tokens that clients had at this time. The request that queries the
     /// leader about an unknown token holds the lock meanwhile.
     pub(crate) tokens_synced_at: tokio::sync::Mutex<Option<Instant>>,
+    /// The newest write of an etcd client that this node has forwarded, and when it was
+    /// acknowledged.
+    pub(crate) forwarded_write: Mutex<Option<(Index, Instant)>>,
     pub(crate) audit: AuditLog,
     /// The newest activity of all members, and when it was complete. The task that queries the
     /// members holds the lock meanwhile.

@@ -126,8 +126,11 @@ pub(crate) trait Feed: Send + 'static {
     }
 
     /// Produces output that the client has requested. It comes before further changes.
-    fn respond(&mut self, _subscriber: &mut Subscriber) -> Result<Option<Bytes>, StoreError> {
-        Ok(None)
+    fn respond(
+        &mut self,
+        _subscriber: &mut Subscriber,
+    ) -> impl Future<Output = Result<Option<Bytes>, StoreError>> + Send {
+        std::future::ready(Ok(None))
     }
 
     /// Whether nothing more can come.
@@ -230,10 +233,10 @@ pub(crate) fn take_max_staleness(params: &mut Params) -> Result<Duration, ApiErr
     Ok(params.duration(MAX_STALENESS.name)?.unwrap_or(MAX_STALENESS_DEFAULT))
 }
 
-/// Waits until this node's data is too stale, for a client that waits for changes.
-pub(crate) async fn wait_until_stale(app: &App) {
+/// Waits until this node's data is older than `max`, for a client that waits for changes.
+pub(crate) async fn wait_until_stale(app: &App, max: Duration) {
     let started = Instant::now();
-    while app.store.staleness().unwrap_or_else(|| started.elapsed()) <= MAX_STALENESS_DEFAULT {
+    while app.store.staleness().unwrap_or_else(|| started.elapsed()) <= max {
         tokio::time::sleep(STALENESS_CHECK_INTERVAL).await;
     }
 }
@@ -332,7 +335,7 @@ impl<F: Feed> FeedStream<F> {
         self.budget.wait_for_memory().await;
         let mut chunks = no_chunks();
         if self.feed.has_request(&self.subscriber) {
-            chunks = Box::new(self.feed.respond(&mut self.subscriber)?.into_iter());
+            chunks = Box::new(self.feed.respond(&mut self.subscriber).await?.into_iter());
         } else if let Some((id, from)) = self.subscriber.take_ready() {
             let end = self.app.store.next_index();
             let next;

@@ -1,9 +1,10 @@
 //! The path of a read in both APIs: the read barrier, long reads, metrics and freshness headers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-use bitacora_admission::{Budget, Exhausted};
+use bitacora_admission::{Budget, Exhausted, WorkPermit};
 use bitacora_telemetry::TraceContext;
 use bitacora_telemetry::metrics::{ReadConsistency, ReadResult};
 use bitacora_types::whole_ms;
@@ -42,7 +43,17 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
     deadline: Instant,
     read: impl FnOnce(&Store) -> T + Send + 'static,
 ) -> Result<T, StoreError> {
-    let (permit, store) = (budget.acquire_scan(deadline).await?, app.store.clone());
+    run_with_permit(app, &Arc::new(budget.acquire_scan(deadline).await?), deadline, read).await
+}
+
+/// Like [`run_blocking`], with a permit from [`Budget::acquire_scan`].
+pub(crate) async fn run_with_permit<T: Send + 'static>(
+    app: &App,
+    permit: &Arc<WorkPermit>,
+    deadline: Instant,
+    read: impl FnOnce(&Store) -> T + Send + 'static,
+) -> Result<T, StoreError> {
+    let (permit, store) = (permit.clone(), app.store.clone());
     let task = move || {
         // Kept to the end of the read, also if the client has gone.
         let _permit = permit;

@@ -239,6 +239,9 @@ fn result(result: &TxnOpResult) -> OperationResult {
             OperationResult::Txn { succeeded: *succeeded, results: results(inner) }
         }
         TxnOpResult::Compacted => OperationResult::Compact { compacted: true },
-        TxnOpResult::Evicted => OperationResult::Forgotten { forgotten: true },
+        // Only etcd's API scans.
+        TxnOpResult::Evicted | TxnOpResult::Scanned(_) => {
+            OperationResult::Forgotten { forgotten: true }
+        }
     }
 }

@@ -3,7 +3,8 @@
 use std::sync::{Arc, Weak};
 
 use bitacora_admission::{Budget, Permit, WorkPermit};
-use bitacora_types::Index;
+use bitacora_state::command::txn::KeySnapshot;
+use bitacora_types::{Index, Key, KeyEntry};
 use tokio::time::Instant;
 
 use super::errors::{FUTURE_REVISION, TIMED_OUT};
@@ -18,6 +19,9 @@ use crate::store::{ErrorCode, StateView, Store, StoreError};
 const SMALL_BYTES: usize = 4 << 10;
 /// Maximum size of a response to a forwarded call. Above it, the follower reads its own state.
 pub(super) const FORWARDED_MAX_BYTES: usize = 4 << 20;
+/// The same for a write, whose response only the leader has. Its JSON must fit into the 32 MiB that
+/// a follower accepts.
+const FORWARDED_WRITE_MAX_BYTES: usize = 20 << 20;
 
 /// Maximum size of a protobuf message.
 const MESSAGE_MAX_BYTES: u64 = i32::MAX as u64;
@@ -25,16 +29,34 @@ const MESSAGE_MAX_BYTES: u64 = i32::MAX as u64;
 /// The memory and the time for building one response.
 pub(super) struct ResponseBudget {
     budget: Budget,
-    is_forwarded: bool,
+    /// For a forwarded call.
+    forwarded_max_bytes: Option<usize>,
     estimated_bytes: usize,
     permit: Option<Permit>,
     /// For a read on another thread: gone when nobody waits for its result.
     waiter: Option<Weak<Store>>,
+    /// [`StateView::history_evicted_bytes`] at the start of that read.
+    evicted_bytes: Option<u64>,
 }
 
 impl ResponseBudget {
     pub(super) fn new(budget: Budget, is_forwarded: bool) -> Self {
-        Self { budget, is_forwarded, estimated_bytes: 0, permit: None, waiter: None }
+        Self {
+            budget,
+            forwarded_max_bytes: is_forwarded.then_some(FORWARDED_MAX_BYTES),
+            estimated_bytes: 0,
+            permit: None,
+            waiter: None,
+            evicted_bytes: None,
+        }
+    }
+
+    /// The budget for the response to a write.
+    pub(super) fn for_write(self) -> Self {
+        Self {
+            forwarded_max_bytes: self.forwarded_max_bytes.and(Some(FORWARDED_WRITE_MAX_BYTES)),
+            ..self
+        }
     }
 
     /// The estimated size of the response so far.
@@ -52,6 +74,34 @@ impl ResponseBudget {
         let waiter = Arc::new(store.clone());
         self.waiter = Some(Arc::downgrade(&waiter));
         waiter
+    }
+
+    /// Ends a read on another thread.
+    pub(super) fn return_to_runtime(&mut self) {
+        (self.waiter, self.evicted_bytes) = (None, None);
+    }
+
+    /// Takes the memory that [`Self::read_range`] would take after puts of this size in the range.
+    pub(super) fn reserve_for(
+        &mut self,
+        view: &StateView,
+        range: &RangeRequest,
+        put_bytes: usize,
+    ) -> Result<(), Status> {
+        let bytes = self.select(view, range)?.estimated_bytes();
+        let put_bytes = if range.count_only { 0 } else { put_bytes };
+        self.add(put_bytes)?;
+        self.reserve(bytes.saturating_add(put_bytes))
+    }
+
+    /// Reads the result of a scan as a part of the response.
+    pub(super) fn read_snapshot(
+        &mut self,
+        keys: &KeySnapshot,
+        range: &RangeRequest,
+    ) -> Result<RangeResponse, Status> {
+        let selection = self.select_from(keys.iter(), range)?;
+        self.copy(selection)
     }
 
     /// Reads a range as a part of the response. The caller has checked the client's rights.
@@ -78,36 +128,52 @@ impl ResponseBudget {
         range: &RangeRequest,
     ) -> Result<Selection<'a>, Status> {
         let keys = range.key_range()?;
-        let mut scanning = self.budget.acquire(0)?;
-        let mut check = |bytes: usize| {
-            Ok::<_, Status>(scanning.resize(bytes.saturating_add(self.pinned_bytes(view)?))?)
-        };
-        check(0)?;
         let selection = match range.revision_index() {
-            None => range.select(view.range(&keys), check)?,
+            None => self.select_from(view.range(&keys), range),
             Some(at) => {
                 let found = view.range_at(check_revision(view, at)?, &keys);
-                range.select(found.map_err(StoreError::from)?, check)?
+                self.select_from(found.map_err(StoreError::from)?, range)
             }
         };
-        let bytes = selection.estimated_bytes();
-        self.estimated_bytes = self.estimated_bytes.saturating_add(bytes);
-        if self.is_forwarded && self.estimated_bytes > FORWARDED_MAX_BYTES {
-            let index = view.next_index().previous().unwrap_or_default();
-            let error = too_long(FORWARDED_MAX_BYTES as u64).with_header(INDEX, &index.to_string());
-            return Err(error.into());
+        if self.forwarded_max_bytes.is_some_and(|max| self.estimated_bytes > max) {
+            // The follower repeats a read when it has applied this index.
+            let index = view.next_index().previous().unwrap_or_default().to_string();
+            return selection.map_err(|status| status.cause.with_header(INDEX, &index).into());
         }
-        self.reserve(bytes)?;
+        selection
+    }
+
+    /// Chooses from the keys of a range, and charges them once.
+    pub(super) fn select_from<'a>(
+        &mut self,
+        found: impl Iterator<Item = (&'a Key, &'a KeyEntry)>,
+        range: &RangeRequest,
+    ) -> Result<Selection<'a>, Status> {
+        let mut scanning = self.budget.acquire(0)?;
+        let mut check = |bytes: usize| {
+            Ok::<_, Status>(scanning.resize(bytes.saturating_add(self.pinned_bytes()?))?)
+        };
+        check(0)?;
+        let selection = range.select(found, check)?;
+        self.add(selection.estimated_bytes())?;
         Ok(selection)
     }
 
-    /// The memory of old values that only views as old as this one keep. Fails if nobody waits for
+    /// Counts a part of the response, and charges it once.
+    fn add(&mut self, bytes: usize) -> Result<(), Status> {
+        self.estimated_bytes = self.estimated_bytes.saturating_add(bytes);
+        if let Some(max) = self.forwarded_max_bytes.filter(|max| self.estimated_bytes > *max) {
+            return Err(too_long(max as u64, "between nodes").into());
+        }
+        self.reserve(bytes)
+    }
+
+    /// The memory of old values that only reads as old as this one keep. Fails if nobody waits for
     /// the read any more.
-    fn pinned_bytes(&self, view: &StateView) -> Result<usize, Status> {
+    fn pinned_bytes(&mut self) -> Result<usize, Status> {
         let Some(waiter) = &self.waiter else { return Ok(0) };
-        let evicted =
-            waiter.upgrade().ok_or(TIMED_OUT)?.with_state(StateView::history_evicted_bytes);
-        let pinned = evicted.saturating_sub(view.history_evicted_bytes());
+        let now = waiter.upgrade().ok_or(TIMED_OUT)?.with_state(StateView::history_evicted_bytes);
+        let pinned = now.saturating_sub(*self.evicted_bytes.get_or_insert(now));
         Ok(usize::try_from(pinned).unwrap_or(usize::MAX))
     }
 
@@ -120,7 +186,7 @@ impl ResponseBudget {
         // The request and its connection hold some memory too, so no retry could get all of it.
         let max = (self.budget.memory_max_bytes() / 8 * 7).min(MESSAGE_MAX_BYTES);
         if total as u64 > max {
-            return Err(too_long(max).into());
+            return Err(too_long(max, "of memory, more than memory_max_bytes leaves for it").into());
         }
         match &mut self.permit {
             Some(permit) => permit.resize(total)?,
@@ -130,9 +196,11 @@ impl ResponseBudget {
     }
 }
 
-fn too_long(max_bytes: u64) -> ApiError {
+/// `limit` says why `max_bytes` is the maximum.
+fn too_long(max_bytes: u64, limit: &str) -> ApiError {
     let detail = format!(
-        "the response would need more than {} MiB; set a limit, and continue after the last key",
+        "the response would need more than {} MiB {limit}; read in pages with a limit, or delete \
+         smaller ranges or without prev_kv",
         max_bytes >> 20
     );
     ApiError::new(ErrorCode::BadParameter, detail)

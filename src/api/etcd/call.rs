@@ -1,10 +1,13 @@
 //! The context of one call: its client, its deadline, and forwarding to the leader.
 
+use std::time::Duration;
+
 use axum::extract::Request;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
 use axum::http::{self, HeaderMap, HeaderValue, Uri};
 use bitacora_admission::Budget;
+use bitacora_os::lock;
 use bitacora_state::command::txn::{TxnOpResult, TxnResult};
 use bitacora_state::command::{Command, Outcome};
 use bitacora_telemetry::TraceContext;
@@ -20,7 +23,6 @@ use super::proto::ResponseHeader;
 use super::reply::Reply;
 use super::status::Status;
 use super::translate::range::to_i64;
-use super::translate::txn::changed_any_key;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::budget::request_budget;
@@ -36,6 +38,15 @@ use crate::store::{Receipt, StoreError};
 pub(crate) const PARAMS: &[Param] = &[params::TIMEOUT];
 /// [`BodyLimit::Small`].
 const SMALL_MAX_BYTES: u64 = 64 << 10;
+
+/// A write that was applied.
+pub(super) struct Written {
+    pub result: TxnResult,
+    /// With the revision after the write.
+    pub header: ResponseHeader,
+    /// Whether that revision is its own.
+    pub has_changed: bool,
+}
 
 #[derive(Clone)]
 pub(super) struct Call {
@@ -156,7 +167,9 @@ impl Call {
         &self,
         read: impl Fn() -> Result<T, StoreError>,
     ) -> Result<Served<T>, ApiError> {
-        read::read_or_forward(&self.app, &self.forward_request(), &self.access, read).await
+        let request = self.forward_request();
+        let served = read::read_or_forward(&self.app, &request, &self.access, read).await?;
+        Ok(self.record_if_forwarded(served))
     }
 
     /// Proposes `command` and formats its result if this node leads. Otherwise forwards the call.
@@ -164,27 +177,36 @@ impl Call {
         &self,
         op: WriteOp,
         command: &Command,
-        format: impl FnOnce(&TxnResult, ResponseHeader) -> Result<T, Status>,
+        format: impl FnOnce(Written) -> Result<T, Status>,
     ) -> Result<Reply<T>, Status> {
         let count = write::start_outcome_recorder(&self.app, op, self.trace);
         let served =
             write::submit(&self.app, &self.forward_request(), &self.access, command, None).await;
-        let Receipt { position, outcome, .. } = match count(served)? {
+        let Receipt { position, outcome, .. } = match self.record_if_forwarded(count(served)?) {
             Served::Forwarded(response) => return Ok(Reply::Encoded(response)),
             Served::Local(receipt) => receipt,
         };
-        let (result, index) = (to_txn_result(outcome), position.index);
-        let revision =
-            if changed_any_key(&result) { index } else { self.app.store.revision_at(index) };
+        let index = position.index;
+        // A transaction may have changed no key, or have undone its own change.
+        let is_put = matches!(outcome, Outcome::Put { .. });
+        let revision = if is_put { index } else { self.app.store.revision_at(index) };
+        let (result, header) = (to_txn_result(outcome), self.header_at(revision));
+        let message = format(Written { result, header, has_changed: revision == index })?;
         let mut index = HeaderValue::from(index.get());
         // So HTTP/2 keeps it out of its table of repeated headers, where it would replace others.
         index.set_sensitive(true);
         let headers = HeaderMap::from_iter([(INDEX, index), (TERM, position.term.get().into())]);
-        Ok(Reply::Local {
-            message: format(&result, self.header_at(revision))?,
-            headers,
-            budget: None,
-        })
+        Ok(Reply::Local { message, headers, budget: None })
+    }
+
+    /// For [`wait_for_forwarded_writes`].
+    fn record_if_forwarded<T>(&self, served: Served<T>) -> Served<T> {
+        if let Served::Forwarded(response) = &served {
+            let mut newest = lock(&self.app.caches.forwarded_write);
+            let index = forward::response_index(response);
+            *newest = index.map(|index| (index, Instant::now())).max(*newest);
+        }
+        served
     }
 
     fn forward_request(&self) -> forward::Request<'_> {
@@ -201,6 +223,26 @@ impl Call {
             budget: self.budget.clone(),
         }
     }
+}
+
+/// Waits until this node has applied the writes that it has acknowledged. An etcd member does that
+/// before it responds, so clients expect their writes in its watches and serializable reads. A node
+/// that lags or is partitioned gives up soon.
+pub(super) async fn wait_for_forwarded_writes(app: &App) {
+    let Some((index, acknowledged)) = *lock(&app.caches.forwarded_write) else { return };
+    let deadline = acknowledged + app.store.timing().election_timeout_max;
+    let _ = app.store.wait_until_applied(index, deadline).await;
+}
+
+/// Whether the client prefers an error to a node without a leader: Go's `WithRequireLeader`.
+pub(super) fn requires_leader(headers: &HeaderMap) -> bool {
+    let names = ["hasleader", "grpc-metadata-hasleader"];
+    names.into_iter().any(|name| headers.get(name).is_some_and(|value| value == "true"))
+}
+
+/// How long a stream of such a client survives without a leader. An election takes less.
+pub(super) fn leaderless_max(app: &App) -> Duration {
+    3 * app.store.timing().election_timeout_max
 }
 
 /// What a command did, as if it were a transaction.

@@ -14,13 +14,15 @@ use tokio::time::Instant;
 use super::budget;
 use super::call::{Call, header};
 use super::encoding::Encoding;
-use super::errors::{AUTH_NOT_ENABLED, BAD_PASSWORD, NO_LEADER, UNKNOWN_OPTION};
+use super::errors::{AUTH_NOT_ENABLED, BAD_PASSWORD, NO_LEADER, UNKNOWN_OPTION, UNKNOWN_SERVICE};
 use super::proto::alarm_member::AlarmType;
 use super::proto::alarm_request::AlarmAction;
+use super::proto::health_check_response::ServingStatus;
 use super::proto::{
     AlarmMember, AlarmRequest, AlarmResponse, AuthStatusResponse, AuthenticateRequest,
-    AuthenticateResponse, Empty, HashKvRequest, HashKvResponse, HeaderResponse, Member,
-    MemberListResponse, ResponseHeader, StatusResponse,
+    AuthenticateResponse, Empty, HashKvRequest, HashKvResponse, HeaderResponse, HealthCheckRequest,
+    HealthCheckResponse, Member, MemberListRequest, MemberListResponse, ResponseHeader,
+    StatusResponse,
 };
 use super::reply::Reply;
 use super::status::Status;
@@ -29,6 +31,7 @@ use crate::api::App;
 use crate::api::common::auth::access::{Permission, token_needed_error};
 use crate::api::common::auth::bearer;
 use crate::api::common::error::ApiError;
+use crate::api::common::forward::Served;
 use crate::api::common::{body, read, readiness, receipt};
 use crate::store::{Consistency, ErrorCode, SpaceLevel, Store, StoreError};
 
@@ -51,7 +54,15 @@ pub(crate) struct EtcdHealth<'a> {
     reason: &'a str,
 }
 
-pub(super) async fn members(call: Call, _: Empty) -> Result<Reply<MemberListResponse>, Status> {
+pub(super) async fn members(
+    call: Call,
+    request: MemberListRequest,
+) -> Result<Reply<MemberListResponse>, Status> {
+    if request.linearizable
+        && let Served::Forwarded(response) = call.read_on_leader(|| Ok(())).await?
+    {
+        return Ok(Reply::Encoded(response));
+    }
     let app = &call.app;
     let members = app.store.status().members;
     let members = members.iter().map(|member| Member {
@@ -63,7 +74,7 @@ pub(super) async fn members(call: Call, _: Empty) -> Result<Reply<MemberListResp
     });
     let members = members.collect();
     // Only this response has no revision.
-    let header = Some(ResponseHeader { revision: 0, ..header(app, Index::default()) });
+    let header = Some(ResponseHeader { revision: 0, ..call.header() });
     Ok(Reply::new(MemberListResponse { header, members }))
 }
 
@@ -100,12 +111,30 @@ pub(super) async fn alarm(
             "alarms are raised and cleared automatically; `bitacora doctor` reports what is wrong";
         return Err(ApiError::new(ErrorCode::NoSuchRoute, detail).into());
     }
-    let is_full = store.is_state_full() || store.disk_space().level != SpaceLevel::Enough;
+    let is_wanted = action == AlarmAction::Get && request.alarm() != AlarmType::Corrupt;
     let alarm =
         AlarmMember { member_id: store.identity().node.get(), alarm: AlarmType::Nospace.into() };
-    let alarms = Some(alarm).filter(|_| is_full && action == AlarmAction::Get);
+    let alarms = Some(alarm).filter(|_| is_wanted && is_full(store));
     let header = Some(call.header());
     Ok(Reply::new(AlarmResponse { header, alarms: alarms.into_iter().collect() }))
+}
+
+fn is_full(store: &Store) -> bool {
+    store.is_state_full() || store.disk_space().level != SpaceLevel::Enough
+}
+
+/// gRPC's health check, for the probes of Kubernetes and for load balancers.
+pub(super) async fn check_health(
+    call: Call,
+    request: HealthCheckRequest,
+) -> Result<Reply<HealthCheckResponse>, Status> {
+    if !request.service.is_empty() {
+        return Err(UNKNOWN_SERVICE.into());
+    }
+    let is_ready =
+        !call.app.tasks.stop_token().is_requested() && call.app.store.readiness().is_ok();
+    let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
+    Ok(Reply::new(HealthCheckResponse { status: status.into() }))
 }
 
 /// Does nothing: there is no database file.
@@ -151,12 +180,18 @@ pub(crate) async fn version() -> Response {
     axum::Json(EtcdVersion { etcdserver: VERSION, etcdcluster: CLUSTER_VERSION }).into_response()
 }
 
-/// `GET /health`.
+/// `GET /health`. With `serializable=true`, the node needs no leader. With `exclude=NOSPACE`, it
+/// may be full. Like etcd, this ignores other parameters.
 pub(crate) async fn health(State(app): State<App>, head: Parts) -> Response {
-    match readiness::check(&app, &head) {
-        Ok(()) => axum::Json(EtcdHealth { health: "true", reason: "" }).into_response(),
-        Err(error) => {
-            let unhealthy = axum::Json(EtcdHealth { health: "false", reason: error.detail() });
+    let has = |pair: &str| head.uri.query().unwrap_or_default().split('&').any(|it| it == pair);
+    let ready = if has("serializable=true") { Ok(()) } else { readiness::check(&app, &head) };
+    let has_alarm = is_full(&app.store) && !has("exclude=NOSPACE");
+    let reason =
+        ready.as_ref().err().map(ApiError::detail).or(has_alarm.then_some("ALARM NOSPACE"));
+    match reason {
+        None => axum::Json(EtcdHealth { health: "true", reason: "" }).into_response(),
+        Some(reason) => {
+            let unhealthy = axum::Json(EtcdHealth { health: "false", reason });
             (StatusCode::SERVICE_UNAVAILABLE, unhealthy).into_response()
         }
     }

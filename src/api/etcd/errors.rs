@@ -44,9 +44,6 @@ errors! {
     DUPLICATE_WATCH = InvalidArgument "mvcc: duplicate watch ID provided on the WatchStream";
     /// The range of a watch ends before it begins.
     EMPTY_RANGE = InvalidArgument "mvcc: watcher range is empty";
-    /// The client's share of the node's memory is in use.
-    TOO_MANY_WATCHES = ResourceExhausted
-        "etcdserver: too many watches; use another node";
     /// More than 9,000,000,000 seconds.
     TTL_TOO_LARGE = OutOfRange "etcdserver: too large lease TTL";
     /// The lease has expired, was revoked or never existed.
@@ -73,6 +70,8 @@ errors! {
     ELECTION_NOT_LEADER = Unknown "election: not leader";
     /// No client takes part in the election.
     ELECTION_NO_LEADER = Unknown "election: no leader";
+    /// A health check names a service.
+    UNKNOWN_SERVICE = NotFound "unknown service";
     /// The token lacks a right.
     PERMISSION_DENIED = PermissionDenied "etcdserver: permission denied";
 }

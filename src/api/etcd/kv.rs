@@ -4,13 +4,13 @@ use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use bitacora_state::command::Command;
-use bitacora_state::command::txn::{TxnOp, TxnResult};
+use bitacora_state::command::txn::{KeySnapshot, TxnOp};
 use bitacora_telemetry::metrics::{ReadResult, WriteOp};
-use bitacora_types::{Index, Key, KeyEntry};
+use bitacora_types::Index;
 use tokio::time::Instant;
 
 use super::budget::{self, FORWARDED_MAX_BYTES, ResponseBudget};
-use super::call::{Call, header};
+use super::call::{Call, Written, header, wait_for_forwarded_writes};
 use super::errors::{COMPACTED, FUTURE_REVISION};
 use super::large_range::LargeRange;
 use super::proto::{
@@ -18,17 +18,15 @@ use super::proto::{
     PutResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
 use super::reply::Reply;
+use super::scan::{INLINE_KEYS_MAX, can_read_inline, check_rights};
 use super::status::Status;
-use super::translate::range::to_i64;
-use super::translate::txn::{HistoricalRanges, changed_any_key};
-use crate::api::common::auth::access::RequestedKeys;
+use super::translate::range::{self, to_i64};
+use super::translate::txn::RangeReader;
+use super::write_response::{self, WriteReader};
 use crate::api::common::forward::{self, Served};
 use crate::api::common::{read, write};
 use crate::store::{Consistency, ErrorCode, ReadOutput, StateView, Store, StoreError};
 
-/// Ranges with more keys, or with more bytes of values, are read outside of the runtime's thread.
-const INLINE_KEYS_MAX: usize = 1000;
-const INLINE_MAX_BYTES: usize = 1 << 20;
 /// Memory of a range of a transaction and of its empty response, in all their copies.
 const RANGE_BYTES: usize = 1 << 10;
 
@@ -49,7 +47,7 @@ pub(super) async fn range(
         };
         Ok((RangeResponse { header: Some(header), ..response }, large))
     };
-    Ok(match serve_read(&call, &ranges, find).await? {
+    Ok(match serve_read(&call, (&ranges, false), find).await? {
         Reply::Local { message: (head, Some(large)), mut headers, budget: Some(budget) } => {
             headers.insert(CONTENT_TYPE, call.encoding.content_type());
             Reply::Encoded((headers, large.into_body(&head, call.encoding, budget)).into_response())
@@ -61,11 +59,11 @@ pub(super) async fn range(
     })
 }
 
-/// Serves a call that reads some of these ranges and writes nothing. Counts the read, and adds the
-/// freshness headers.
+/// Serves a call that reads some of these ranges and writes nothing. `is_heavy` if it has other
+/// work that takes long. Counts the read, and adds the freshness headers.
 async fn serve_read<T: Send + 'static>(
     call: &Call,
-    ranges: &[RangeRequest],
+    (ranges, is_heavy): (&[RangeRequest], bool),
     find: impl FnOnce(&StateView, &mut ResponseBudget, ResponseHeader) -> Result<T, Status>
     + Send
     + 'static,
@@ -78,7 +76,7 @@ async fn serve_read<T: Send + 'static>(
         let header = ResponseHeader { member_id, ..header(&app, view.revision()) };
         Ok((find(view, &mut budget, header)?, budget))
     };
-    let served = with_fresh_state(call, ranges, consistency, find).await;
+    let served = with_fresh_state(call, (ranges, is_heavy), consistency, find).await;
     let count = |result| read::record_read(&call.app, consistency, result, call.trace, started);
     match served.inspect_err(|_| count(ReadResult::Error))? {
         // The leader has counted it.
@@ -96,14 +94,14 @@ async fn serve_read<T: Send + 'static>(
 /// Calls `find` on a state that is fresh enough.
 async fn with_fresh_state<T: Send + 'static>(
     call: &Call,
-    ranges: &[RangeRequest],
+    (ranges, is_heavy): (&[RangeRequest], bool),
     consistency: Consistency,
     find: impl FnOnce(&StateView, ResponseBudget) -> Result<T, Status> + Send + 'static,
 ) -> Result<Served<ReadOutput<T>>, Status> {
     check_rights(call, ranges)?;
-    if consistency != Consistency::Stale
-        && let Served::Forwarded(response) = call.read_on_leader(|| Ok(())).await?
-    {
+    if consistency == Consistency::Stale {
+        wait_for_forwarded_writes(&call.app).await;
+    } else if let Served::Forwarded(response) = call.read_on_leader(|| Ok(())).await? {
         // With an error, the leader names its index if the response is too long to send.
         let index = forward::response_index(&response).filter(|_| !response.status().is_success());
         let Some(index) = index else { return Ok(Served::Forwarded(response)) };
@@ -114,7 +112,7 @@ async fn with_fresh_state<T: Send + 'static>(
         find(&view, budget).map(|value| ReadOutput { value, index, staleness })
     };
     let (store, mut budget) = (&call.app.store, call.response_budget());
-    let found = if store.with_state(|state| can_read_inline(state, ranges)) {
+    let found = if !is_heavy && store.with_state(|state| can_read_inline(state, ranges)) {
         read(store, budget)
     } else {
         let _waiter = budget.cancel_on_drop(store);
@@ -124,47 +122,25 @@ async fn with_fresh_state<T: Send + 'static>(
     Ok(Served::Local(found?))
 }
 
-fn check_rights(call: &Call, ranges: &[RangeRequest]) -> Result<(), Status> {
-    for range in ranges {
-        RequestedKeys(range.key_range()?).authorize_read(&call.access)?;
-    }
-    Ok(())
-}
-
-fn can_read_inline(view: &StateView, ranges: &[RangeRequest]) -> bool {
-    let (mut keys, mut bytes) = (0_usize, 0_usize);
-    let mut fits = |(_, entry): (&Key, &KeyEntry)| {
-        (keys, bytes) = (keys + 1, bytes + entry.value().as_bytes().len());
-        keys <= INLINE_KEYS_MAX && bytes <= INLINE_MAX_BYTES
-    };
-    ranges.iter().all(|range| match (range.key_range(), range.revision_index()) {
-        (Ok(range), None) => view.range(&range).all(&mut fits),
-        // A longer range may have many keys that did not exist then.
-        (Ok(range), Some(at)) if range.single_key().is_some() && ranges.len() == 1 => {
-            view.range_at(at, &range).into_iter().flatten().all(&mut fits)
-        }
-        _ => false,
-    })
-}
-
 pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply<PutResponse>, Status> {
-    let format = |result: &TxnResult, header| {
-        Ok(PutResponse { header: Some(header), ..request.response(&mut result.results.iter()) })
+    let (command, ranges) = (request.command()?, Vec::from_iter(request.previous_range()));
+    let format = move |written: &Written, reader: &mut WriteReader| {
+        let response = request.response(&mut written.result.results.iter(), reader)?;
+        Ok(PutResponse { header: Some(written.header), ..response })
     };
-    call.propose_or_forward(WriteOp::Put, &request.command()?, format).await
+    write_response::propose(&call, (WriteOp::Put, &command), ranges, format).await
 }
 
 pub(super) async fn delete_range(
     call: Call,
     request: DeleteRangeRequest,
 ) -> Result<Reply<DeleteRangeResponse>, Status> {
-    let format = |result: &TxnResult, header| {
-        Ok(DeleteRangeResponse {
-            header: Some(header),
-            ..request.response(&mut result.results.iter())
-        })
+    let (command, ranges) = (request.command()?, Vec::from_iter(request.previous_range()));
+    let format = move |written: &Written, reader: &mut WriteReader| {
+        let response = request.response(&mut written.result.results.iter(), reader)?;
+        Ok(DeleteRangeResponse { header: Some(written.header), ..response })
     };
-    call.propose_or_forward(WriteOp::Delete, &request.command()?, format).await
+    write_response::propose(&call, (WriteOp::Delete, &command), ranges, format).await
 }
 
 pub(super) async fn compact(
@@ -181,7 +157,7 @@ pub(super) async fn compact(
         Served::Local(true) => return Err(FUTURE_REVISION.into()),
         Served::Local(false) => {}
     }
-    let format = |_: &TxnResult, header| Ok(HeaderResponse { header: Some(header) });
+    let format = |written: Written| Ok(HeaderResponse { header: Some(written.header) });
     let compact = Command::Txn(vec![TxnOp::Compact { before }].into());
     call.propose_or_forward(WriteOp::Write, &compact, format).await.map_err(|error| {
         match error.cause.code() {
@@ -191,78 +167,49 @@ pub(super) async fn compact(
     })
 }
 
-pub(super) async fn txn(call: Call, mut request: TxnRequest) -> Result<Reply<TxnResponse>, Status> {
-    let command = Command::Txn(request.to_txn()?);
-    let mut ranges: Vec<_> = request.ranges().into_iter().map(|range| range.clone()).collect();
+pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<Reply<TxnResponse>, Status> {
+    let (command, ranges) = (Command::Txn(request.to_txn()?), request.ranges());
     let _permits = (
         write::charge_elements(&call.budget, &command)?,
         call.budget.acquire(ranges.len() * RANGE_BYTES)?,
     );
+    let store = call.app.store.clone();
     if request.is_read_only() {
-        call.app.store.check_rights(call.access.principal().as_ref(), &command)?;
-        return serve_read(&call, &ranges, |view, budget, header| {
-            read_txn(request, view, budget, header)
+        store.check_rights(call.access.principal().as_ref(), &command)?;
+        let max = INLINE_KEYS_MAX as u64;
+        let is_heavy = store.with_state(|state| state.apply_cost(&command, max)) == max;
+        return serve_read(&call, (&ranges, is_heavy), move |view, budget, header| {
+            let result = view.dry_run_txn(&request.to_txn()?).map_err(StoreError::TxnFailed)?;
+            let reader = &mut ViewReader { view, budget };
+            let response = request.response(&result, [header.revision; 2], reader)?;
+            Ok(TxnResponse { header: Some(header), ..response })
         })
         .await;
     }
-    ranges.retain(|range| range.revision_index().is_some());
-    let (mut historical, budget) = match read_historical(&call, ranges).await? {
-        Served::Forwarded(response) => return Ok(Reply::Encoded(response)),
-        Served::Local(read) => read,
+    let format = move |written: &Written, reader: &mut WriteReader| {
+        let after = written.header.revision;
+        let before = range::revision_index(after - 1).filter(|_| written.has_changed);
+        let before = before.map_or(after, |before| to_i64(store.revision_at(before).get()).max(1));
+        let response = request.response(&written.result, [before, after], reader)?;
+        Ok(TxnResponse { header: Some(written.header), ..response })
     };
-    let store = call.app.store.clone();
-    let format = |result: &TxnResult, header: ResponseHeader| {
-        let after = header.revision;
-        let before = u64::try_from(after).ok().and_then(|after| Index::new(after).previous());
-        let before =
-            before.filter(|_| changed_any_key(result)).map(|before| store.revision_at(before));
-        let before = before.map_or(after, |before| to_i64(before.get()));
-        Ok(TxnResponse {
-            header: Some(header),
-            ..request.response(result, [before, after], &mut historical)
-        })
-    };
-    Ok(call.propose_or_forward(WriteOp::Write, &command, format).await?.with_budget(budget))
+    write_response::propose(&call, (WriteOp::Write, &command), ranges, format).await
 }
 
-/// Serves a transaction that only reads. The state checks only its conditions, so its ranges may
-/// be as long as any others.
-fn read_txn(
-    mut request: TxnRequest,
-    view: &StateView,
-    budget: &mut ResponseBudget,
-    header: ResponseHeader,
-) -> Result<TxnResponse, Status> {
-    for range in request.ranges().into_iter().filter(|range| range.revision_index().is_none()) {
-        range.revision = header.revision;
-    }
-    let result = view.dry_run_txn(&request.to_txn()?).map_err(StoreError::TxnFailed)?;
-    let read = |range: &RangeRequest| Ok((range.clone(), budget.read_range(view, range)?));
-    let mut historical =
-        request.historical_ranges(&result).into_iter().map(read).collect::<Result<_, Status>>()?;
-    let response = request.response(&result, [header.revision; 2], &mut historical);
-    Ok(TxnResponse { header: Some(header), ..response })
+/// Reads the keys for a transaction that writes nothing.
+struct ViewReader<'a> {
+    view: &'a StateView,
+    budget: &'a mut ResponseBudget,
 }
 
-/// Reads ranges at old revisions before a write: afterwards, an error could not undo the write.
-async fn read_historical(
-    call: &Call,
-    ranges: Vec<RangeRequest>,
-) -> Result<Served<(HistoricalRanges, ResponseBudget)>, Status> {
-    let mut budget = call.response_budget();
-    if ranges.is_empty() {
-        return Ok(Served::Local((HistoricalRanges::new(), budget)));
+impl RangeReader for ViewReader<'_> {
+    type Error = Status;
+
+    fn read(
+        &mut self,
+        range: &RangeRequest,
+        _: Option<&KeySnapshot>,
+    ) -> Result<RangeResponse, Status> {
+        self.budget.read_range(self.view, range)
     }
-    check_rights(call, &ranges)?;
-    if let Served::Forwarded(response) = call.read_before_write(|| Ok(())).await? {
-        return Ok(Served::Forwarded(response));
-    }
-    let _waiter = budget.cancel_on_drop(&call.app.store);
-    let find = move |store: &Store| {
-        let view = store.state_view(Consistency::Linearizable).value;
-        let read = |range| budget.read_range(&view, &range).map(|found| (range, found));
-        let historical = ranges.into_iter().map(read).collect::<Result<_, _>>()?;
-        Ok(Served::Local((historical, budget)))
-    };
-    read::run_blocking(&call.app, &call.budget, call.deadline, find).await?
 }

@@ -1,6 +1,7 @@
 //! The Lease service: `POST /v3/lease/…`.
 
 use std::convert::Infallible;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -8,29 +9,30 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::Response;
 use bitacora_admission::Class;
 use bitacora_state::command::Command;
-use bitacora_state::command::txn::{TxnOp, TxnOpResult, TxnResult};
+use bitacora_state::command::txn::{TxnOp, TxnOpResult};
 use bitacora_telemetry::metrics::WriteOp;
 use bitacora_types::LeaseId;
+use bytes::Bytes;
+use futures_util::future::poll_immediate;
 use futures_util::{StreamExt, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
 
-use super::call::Call;
+use super::call::{self, Call, Written};
 use super::encoding::Encoding;
-use super::errors::{LEASE_EXISTS, LEASE_NOT_FOUND, STOPPED, TTL_TOO_LARGE};
+use super::errors::{LEASE_EXISTS, LEASE_NOT_FOUND, NO_LEADER, STOPPED, TOO_LARGE, TTL_TOO_LARGE};
 use super::grpc::{self, MessageStream};
 use super::method::Method;
 use super::proto::{
-    Empty, HeaderResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesResponse,
-    LeaseRequest, LeaseStatus, LeaseTimeToLiveResponse,
+    Empty, HeaderResponse, KeepAliveBatchRequest, KeepAliveBatchResponse, LeaseGrantRequest,
+    LeaseGrantResponse, LeaseLeasesResponse, LeaseRequest, LeaseStatus, LeaseTimeToLiveResponse,
 };
 use super::reply::Reply;
 use super::status::Status;
-use super::translate::range::{to_i64, to_lease_id};
+use super::translate::range::{lease_number, to_i64, to_lease_id};
 use crate::api::App;
-use crate::api::common::error::ApiError;
 use crate::api::common::forward::Served;
-use crate::api::common::read;
+use crate::api::common::{body, feed, read};
 use crate::store::{ErrorCode, LeaseReport, Store, StoreError};
 
 /// In seconds. etcd grants at least as much.
@@ -38,6 +40,10 @@ const TTL_MIN_S: i64 = 2;
 const TTL_MAX_S: i64 = 9_000_000_000;
 /// How many leases are listed at once. Keep-alives wait meanwhile.
 const LIST_PAGE_LEN: usize = 1000;
+/// How many keep-alives share one confirmation of leadership.
+const BATCH_LEN_MAX: usize = 4096;
+/// A batch also ends after this many bytes, because compressed messages can be padded.
+const BATCH_MAX_BYTES: usize = 64 << 10;
 
 pub(super) async fn grant(
     call: Call,
@@ -47,16 +53,12 @@ pub(super) async fn grant(
         return Err(TTL_TOO_LARGE.into());
     }
     let (ttl, lease) = (request.ttl.max(TTL_MIN_S), to_lease_id(request.id));
-    if request.id != 0 && lease.is_none() {
-        let detail = "the id of a lease must be positive, or 0 for a new one";
-        return Err(ApiError::new(ErrorCode::BadRequest, detail).into());
-    }
     let ttl_ms = ttl.unsigned_abs().saturating_mul(1000);
-    let format = |result: &TxnResult, header| {
+    let format = |Written { result, header, .. }| {
         let Some(TxnOpResult::Granted { lease }) = result.results.first() else {
             return Err(LEASE_NOT_FOUND.into());
         };
-        Ok(LeaseGrantResponse { header: Some(header), id: to_i64(lease.get()), ttl })
+        Ok(LeaseGrantResponse { header: Some(header), id: lease_number(*lease), ttl })
     };
     let grant = Command::Txn(vec![TxnOp::Grant { lease, ttl_ms }].into());
     call.propose_or_forward(WriteOp::Write, &grant, format).await.map_err(|error| {
@@ -73,7 +75,7 @@ pub(super) async fn revoke(
 ) -> Result<Reply<HeaderResponse>, Status> {
     let revoke =
         TxnOp::Revoke { lease: to_lease_id(request.id).ok_or(LEASE_NOT_FOUND)?, granted: None };
-    let format = |result: &TxnResult, header| match result.results.first() {
+    let format = |Written { result, header, .. }| match result.results.first() {
         Some(TxnOpResult::Revoked { keys: None }) => Err(LEASE_NOT_FOUND.into()),
         _ => Ok(HeaderResponse { header: Some(header) }),
     };
@@ -84,17 +86,7 @@ pub(super) async fn keep_alive(
     call: Call,
     request: LeaseRequest,
 ) -> Result<Reply<LeaseGrantResponse>, Status> {
-    let (app, access, lease) = (&call.app, &call.access, to_lease_id(request.id));
-    let keep_alive = || {
-        let Some(lease) = lease else { return Ok(0) };
-        match app.store.keep_alive(access.principal().as_ref(), lease) {
-            Ok(report) => Ok(seconds(report.ttl)),
-            // A client then gives the lease up.
-            Err(StoreError::NoSuchLease(_)) => Ok(0),
-            Err(error) => Err(error),
-        }
-    };
-    let ttl = match call.read_on_leader(keep_alive).await? {
+    let ttl = match call.read_on_leader(|| renew(&call, request.id)).await? {
         Served::Forwarded(response) => return Ok(Reply::Encoded(response)),
         Served::Local(ttl) => ttl,
     };
@@ -102,17 +94,50 @@ pub(super) async fn keep_alive(
     Ok(Reply::new(LeaseGrantResponse { header, id, ttl }))
 }
 
+/// Returns the TTL; 0 if there is no such lease. A client then gives it up.
+fn renew(call: &Call, id: i64) -> Result<i64, StoreError> {
+    let Some(lease) = to_lease_id(id) else { return Ok(0) };
+    match call.app.store.keep_alive(call.access.principal().as_ref(), lease) {
+        Err(StoreError::NoSuchLease(_)) => Ok(0),
+        renewed => renewed.map(|report| seconds(report.ttl)),
+    }
+}
+
+/// Renews leases after one confirmation of leadership.
+pub(super) async fn keep_alive_batch(
+    call: Call,
+    request: KeepAliveBatchRequest,
+) -> Result<Reply<KeepAliveBatchResponse>, Status> {
+    if request.ids.len() > BATCH_LEN_MAX {
+        return Err(TOO_LARGE.into());
+    }
+    let renew_own = |id: &i64| match renew(&call, *id) {
+        // Another client may have the id of an expired lease by now. An error would end the stream,
+        // and with it the keep-alives of this client's other leases.
+        Err(StoreError::NotAllowed(_)) => Ok(0),
+        renewed => renewed,
+    };
+    Ok(match call.read_on_leader(|| request.ids.iter().map(renew_own).collect()).await? {
+        Served::Forwarded(response) => Reply::Encoded(response),
+        Served::Local(ttls) => {
+            Reply::new(KeepAliveBatchResponse { header: Some(call.header()), ttls })
+        }
+    })
+}
+
 /// Over gRPC, a client keeps all its leases alive in one stream.
 pub(super) fn keep_alive_stream(app: App, request: Request) -> Result<Response, Status> {
     let (head, body) = request.into_parts();
+    let leaderless_max = call::requires_leader(&head.headers).then(|| call::leaderless_max(&app));
     let call = Call::new(app, head);
     // A stream holds its memory for long, so it leaves the reserve to unlock and revoke.
     call.budget.with_class(Class::Regular).admit()?;
-    let stream = KeepAliveStream { requests: MessageStream::new(body, &call.budget)?, call };
+    let requests = MessageStream::new(body, &call.budget)?;
+    let stream = KeepAliveStream { call, requests, leaderless_max };
     let frames = stream::unfold(Some(stream), async |stream| {
         let mut stream = stream?;
-        Some(match stream.next_response().await {
-            Ok(Some(response)) => (Frame::data(Encoding::Grpc.encode(&response)), Some(stream)),
+        Some(match stream.next_responses().await {
+            Ok(Some(responses)) => (Frame::data(responses), Some(stream)),
             Ok(None) => (Frame::trailers(grpc::ok_trailers()), None),
             Err(status) => (status.into_frame(Encoding::Grpc), None),
         })
@@ -125,33 +150,50 @@ pub(super) fn keep_alive_stream(app: App, request: Request) -> Result<Response, 
 struct KeepAliveStream {
     call: Call,
     requests: MessageStream,
+    /// If the client wants to know that the node has no leader.
+    leaderless_max: Option<Duration>,
 }
 
 impl KeepAliveStream {
-    /// Serves the next request. `None` after the last one.
-    async fn next_response(&mut self) -> Result<Option<LeaseGrantResponse>, Status> {
-        let (call, stop) = (&self.call, self.call.app.tasks.stop_token());
-        // All branches are cancel-safe.
-        let frame = tokio::select! {
-            frame = self.requests.next() => frame?,
-            error = call.access.wait_until_invalid(&call.app) => return Err(error.into()),
-            () = stop.wait_until_requested() => return Err(STOPPED.into()),
-        };
-        let Some(frame) = frame else { return Ok(None) };
-        let request: LeaseRequest = Encoding::Grpc.decode(&frame)?;
-        let id = request.id;
-        match call.invoke_handler(Method::LeaseKeepAlive, keep_alive, request).await {
-            // Another client may have the id of an expired lease by now. An error would end the
-            // stream, and with it the keep-alives of this client's other leases.
-            Err(status) if status.cause.code() == ErrorCode::NotAllowed => {
-                Ok(Some(LeaseGrantResponse { header: Some(call.header()), id, ttl: 0 }))
+    /// Serves the next requests. `None` after the last one.
+    async fn next_responses(&mut self) -> Result<Option<Bytes>, Status> {
+        let Self { call, requests, leaderless_max } = self;
+        let stop = call.app.tasks.stop_token();
+        let max = leaderless_max.unwrap_or_default();
+        // All branches are cancel-safe: the stream ends.
+        tokio::select! {
+            biased;
+            () = stop.wait_until_requested() => Err(STOPPED.into()),
+            responses = serve_arrived(call, requests) => responses,
+            error = call.access.wait_until_invalid(&call.app) => Err(error.into()),
+            () = feed::wait_until_stale(&call.app, max), if leaderless_max.is_some() => {
+                Err(NO_LEADER.into())
             }
-            response => response.map(Some),
         }
     }
 }
 
-fn seconds(time: std::time::Duration) -> i64 {
+/// Waits for a request, and serves it together with all others that have arrived.
+async fn serve_arrived(call: &Call, requests: &mut MessageStream) -> Result<Option<Bytes>, Status> {
+    let (mut ids, mut bytes, mut next) = (Vec::new(), 0, requests.next().await?);
+    while let Some(message) = next.take() {
+        ids.push(Encoding::Grpc.decode::<LeaseRequest>(&message)?.id);
+        bytes += message.len();
+        if ids.len() < BATCH_LEN_MAX && bytes < BATCH_MAX_BYTES {
+            next = poll_immediate(requests.next()).await.transpose()?.flatten();
+        }
+    }
+    if ids.is_empty() {
+        return Ok(None);
+    }
+    let batch = KeepAliveBatchRequest { ids: ids.clone() };
+    let KeepAliveBatchResponse { header, ttls } =
+        call.invoke_handler(Method::LeaseKeepAliveBatch, keep_alive_batch, batch).await?;
+    let encode = |(id, ttl)| Encoding::Grpc.encode(&LeaseGrantResponse { header, id, ttl });
+    Ok(Some(ids.into_iter().zip(ttls).map(encode).collect::<Vec<_>>().concat().into()))
+}
+
+fn seconds(time: Duration) -> i64 {
     to_i64(time.as_secs())
 }
 
@@ -181,6 +223,8 @@ pub(super) async fn time_to_live(
     let Some(LeaseReport { ttl, remaining: left, keys, .. }) = found else {
         return Ok(Reply::new(missing));
     };
+    let key_bytes = keys.iter().map(|key| size_of_val(key) + key.as_bytes().len()).sum();
+    let _permit = call.budget.acquire(body::charged_bytes(key_bytes))?;
     let keys = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
     let (ttl, granted_ttl) = (seconds(left), seconds(ttl));
     Ok(Reply::new(LeaseTimeToLiveResponse { ttl, granted_ttl, keys, ..missing }))
@@ -194,8 +238,8 @@ pub(super) async fn list(call: Call, _: Empty) -> Result<Reply<LeaseLeasesRespon
         let (mut all, mut from) = (Vec::new(), None);
         loop {
             let page = store.leases(from, LIST_PAGE_LEN, 0)?;
-            all.extend(page.iter().map(|one| LeaseStatus { id: to_i64(one.id.get()) }));
-            from = page.last().and_then(|last| LeaseId::new(last.id.get().saturating_add(1)));
+            all.extend(page.iter().map(|one| LeaseStatus { id: lease_number(one.id) }));
+            from = page.last().and_then(|last| LeaseId::new(last.id.get().wrapping_add(1)));
             if page.len() < LIST_PAGE_LEN || from.is_none() {
                 return Ok::<_, StoreError>(all);
             }

@@ -29,7 +29,7 @@ use super::reply::Reply;
 use super::status::Status;
 use super::translate::range;
 use super::{kv, leases};
-use crate::api::common::feed::wait_until_stale;
+use crate::api::common::feed::{MAX_STALENESS_DEFAULT, wait_until_stale};
 use crate::api::common::lock::{SHUTDOWN_GRACE, acquire_waiter_permit};
 use crate::store::{WriteOutcome, lock_key_range};
 
@@ -94,7 +94,7 @@ async fn enqueue_and_wait(
         () = result.closed() => Err(STOPPED.into()),
         acquired = wait_until_first(call, &name, &own_key) => acquired,
         error = call.access.wait_until_invalid(&call.app) => Err(error.into()),
-        () = wait_until_stale(&call.app) => Err(NO_LEADER.into()),
+        () = wait_until_stale(&call.app, MAX_STALENESS_DEFAULT) => Err(NO_LEADER.into()),
         () = stop.wait_until_requested() => Err(STOPPED.into()),
     };
     if let Err(error) = acquired {

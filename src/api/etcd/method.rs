@@ -87,12 +87,16 @@ methods! {
         "etcdserverpb.Lease/LeaseRevoke" "lease/revoke";
     LeaseKeepAlive  Stream Small WriteAnyKey   Critical
         "etcdserverpb.Lease/LeaseKeepAlive" "lease/keepalive";
+    LeaseKeepAliveBatch Read Small WriteAnyKey Critical
+        "bitacora.Lease/KeepAliveBatch" "lease/keepalivebatch";
     LeaseTimeToLive Read   Small AnyKey        Regular
         "etcdserverpb.Lease/LeaseTimeToLive" "lease/timetolive";
     LeaseLeases     Read   Small ReadAllKeys   Regular
         "etcdserverpb.Lease/LeaseLeases" "lease/leases";
     MemberList      Read   Small Authenticated Critical
         "etcdserverpb.Cluster/MemberList" "cluster/member/list";
+    HealthCheck     Read   Small Public        Critical
+        "grpc.health.v1.Health/Check" "health";
     Alarm           Read   Small Authenticated Critical
         "etcdserverpb.Maintenance/Alarm" "maintenance/alarm";
     Status          Read   Small Authenticated Critical

@@ -18,11 +18,13 @@ mod locks;
 mod method;
 pub mod proto;
 mod reply;
+mod scan;
 mod schemas;
 mod status;
 mod translate;
 mod watch;
 mod watch_events;
+mod write_response;
 
 use axum::extract::{Request, State};
 use axum::http::Uri;
@@ -45,6 +47,7 @@ use super::common::auth::access::Permission;
 use super::common::error::ApiError;
 use super::common::names::ETCD_PREFIX;
 use super::common::params;
+use crate::store::StoreError;
 
 /// Replaces `/v3beta/`, the prefix of older etcd releases, with `/v3/`.
 pub(super) fn rewrite_beta_path(request: &mut Request) {
@@ -78,6 +81,9 @@ pub(super) async fn handle(State(app): State<App>, request: Request) -> Response
 }
 
 async fn dispatch(app: App, method: Method, request: Request) -> Result<Response, Status> {
+    if call::requires_leader(request.headers()) && !app.store.has_leader() {
+        return Err(StoreError::NoLeader.into());
+    }
     let rpc = Incoming { app, method, request };
     match method {
         Method::Range => rpc.serve(kv::range).await,
@@ -92,9 +98,11 @@ async fn dispatch(app: App, method: Method, request: Request) -> Result<Response
             leases::keep_alive_stream(rpc.app, rpc.request)
         }
         Method::LeaseKeepAlive => rpc.serve(leases::keep_alive).await,
+        Method::LeaseKeepAliveBatch => rpc.serve(leases::keep_alive_batch).await,
         Method::LeaseTimeToLive => rpc.serve(leases::time_to_live).await,
         Method::LeaseLeases => rpc.serve(leases::list).await,
         Method::MemberList => rpc.serve(cluster::members).await,
+        Method::HealthCheck => rpc.serve(cluster::check_health).await,
         Method::Alarm => rpc.serve(cluster::alarm).await,
         Method::Status => rpc.serve(cluster::status).await,
         Method::Defragment => rpc.serve(cluster::defragment).await,

@@ -30,14 +30,6 @@ impl<T: Message> Reply<T> {
         Self::Local { message, headers: HeaderMap::new(), budget: None }
     }
 
-    /// Holds `budget` until the response is encoded.
-    pub(super) fn with_budget(mut self, budget: ResponseBudget) -> Self {
-        if let Self::Local { budget: slot, .. } = &mut self {
-            *slot = Some(budget);
-        }
-        self
-    }
-
     /// The message, for another handler. Decodes it only if it comes from the leader.
     pub(super) async fn into_message(self) -> Result<T, Status> {
         match self {

@@ -72,6 +72,13 @@ impl Status {
         }
     }
 
+    /// Marks an error that occurs after the write was applied. Clients do not retry this code,
+    /// which gRPC also uses for a response that is too large.
+    pub(super) fn after_write(self) -> Self {
+        let message = format!("the write was applied, but has no response: {}", self.message);
+        Self::new(Code::ResourceExhausted, message, self.cause.with_outcome(WriteOutcome::Applied))
+    }
+
     /// The response of a method that fails before its first message.
     pub(super) fn into_response(self, encoding: Encoding) -> Response {
         let mut response = match encoding {

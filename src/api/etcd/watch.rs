@@ -9,16 +9,16 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::HeaderValue;
 use axum::response::Response;
-use bitacora_admission::{Budget, Permit};
+use bitacora_admission::{Budget, Exhausted, Permit, Resource};
 use bitacora_state::command::txn::KeyRange;
 use bitacora_types::Index;
 use bytes::Bytes;
 use http_body::Frame;
 
-use super::call::{Call, header};
+use super::call::{self, Call, header};
 use super::encoding::Encoding;
 use super::errors::{
-    COMPACTED, DUPLICATE_WATCH, EMPTY_RANGE, EtcdError, NO_LEADER, TOO_MANY_WATCHES, UNKNOWN_OPTION,
+    COMPACTED, DUPLICATE_WATCH, EMPTY_RANGE, EtcdError, NO_LEADER, UNKNOWN_OPTION,
 };
 use super::grpc::{self, MessageStream};
 use super::method::Method;
@@ -35,7 +35,7 @@ use crate::api::common::auth::access::{Access, RequestedKeys};
 use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT};
-use crate::store::{ErrorCode, StoreError, Subscriber, SubscriptionId};
+use crate::store::{ErrorCode, StateView, StoreError, Subscriber, SubscriptionId};
 
 /// Memory of a watch and its subscription, besides the bounds of its range.
 const WATCH_BYTES: usize = 1 << 10;
@@ -44,7 +44,7 @@ const NO_WATCH: i64 = -1;
 
 pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status> {
     let encoding = Encoding::from_headers(request.headers());
-    let needs_leader = request.headers().get("hasleader").is_some_and(|value| value == "true");
+    let needs_leader = call::requires_leader(request.headers());
     let budget = request_budget(request.extensions());
     let mut subscriber = app.store.subscriber();
     let (mut watches, first) = if grpc::is_stream(&request) {
@@ -60,12 +60,15 @@ pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status
             return Err(ApiError::new(ErrorCode::BadRequest, detail).into());
         };
         let mut watches = WatchStream::new(app.clone(), (call.access, call.budget), encoding, None);
+        call::wait_for_forwarded_writes(&app).await;
         let created = watches.create(request, &mut subscriber)?;
         (watches, Some(encoding.encode_stream_item(&created)))
     };
     watches.needs_leader = needs_leader;
     let initial: Chunks = Box::new(first.into_iter());
-    let limits = (MAX_STALENESS_DEFAULT, watches.access.clone());
+    let max_staleness =
+        if needs_leader { call::leaderless_max(&app) } else { MAX_STALENESS_DEFAULT };
+    let limits = (max_staleness, watches.access.clone());
     Ok(feed::stream_response(&app, budget, watches, (initial, subscriber), limits))
 }
 
@@ -80,7 +83,7 @@ struct WatchStream {
     /// The message that was not served yet.
     request: Option<Result<WatchRequest, Status>>,
     watches: BTreeMap<i64, Watch>,
-    /// Ids are not used again: a client may still cancel an old watch.
+    /// The ids that the node chooses are not used again: a client may still cancel an old watch.
     next_id: i64,
     /// Identifies the only watch.
     name: Option<String>,
@@ -145,23 +148,18 @@ impl WatchStream {
         &mut self,
         request: Result<WatchRequest, Status>,
         subscriber: &mut Subscriber,
-    ) -> Option<WatchResponse> {
-        match request.map(|message| message.request) {
-            Ok(Some(CreateRequest(request))) => {
-                let created = self.create(request, subscriber);
-                Some(created.unwrap_or_else(|error| self.refused(error.message)))
-            }
-            Ok(Some(CancelRequest(WatchCancelRequest { watch_id }))) => {
-                self.watches.remove(&watch_id)?;
+    ) -> Result<Option<WatchResponse>, Status> {
+        match request?.request {
+            Some(CreateRequest(request)) => self.create(request, subscriber).map(Some),
+            Some(CancelRequest(WatchCancelRequest { watch_id })) => {
                 subscriber.unsubscribe(watch_id);
-                Some(self.canceled(watch_id, String::new()))
+                Ok(self.watches.remove(&watch_id).map(|_| self.canceled(watch_id, String::new())))
             }
-            Ok(None) => None,
-            Ok(Some(ProgressRequest(_))) => {
+            Some(ProgressRequest(_)) => {
                 self.wants_progress = true;
-                None
+                Ok(None)
             }
-            Err(error) => Some(self.refused(error.message)),
+            None => Ok(None),
         }
     }
 
@@ -177,6 +175,9 @@ impl WatchStream {
         let keys = RequestedKeys(keys).authorize_read(&self.access)?;
         let (revision, now) = self.app.store.revision();
         let refuse = |error: EtcdError| Ok(self.refused(error.to_string()));
+        if request.start_revision < 0 {
+            return refuse(COMPACTED);
+        }
         if request.filters.iter().any(|filter| Filter::try_from(*filter).is_err()) {
             return refuse(UNKNOWN_OPTION);
         }
@@ -186,15 +187,13 @@ impl WatchStream {
         let is_free = |id: &i64| !self.watches.contains_key(id);
         if request.watch_id == 0 {
             request.watch_id = (self.next_id..i64::MAX).find(is_free).unwrap_or(i64::MAX);
+            self.next_id = request.watch_id.saturating_add(1);
         } else if !is_free(&request.watch_id) {
             return refuse(DUPLICATE_WATCH);
         }
         // The watch, its topic and the tree of idle subscriptions each have the bounds.
         let bounds = keys.start.len() + keys.end.as_ref().map_or(0, Vec::len);
-        let Ok(permit) = self.budget.acquire(WATCH_BYTES + 3 * bounds) else {
-            return refuse(TOO_MANY_WATCHES);
-        };
-        self.next_id = self.next_id.max(request.watch_id.saturating_add(1));
+        let permit = self.budget.acquire(WATCH_BYTES + 3 * bounds)?;
         let WatchCreateRequest { watch_id: id, start_revision, progress_notify, .. } = request;
         let from = range::revision_index(start_revision).unwrap_or(now);
         let format = EventFormat::new(&request, self.encoding);
@@ -214,6 +213,7 @@ impl WatchStream {
         // A compaction stops only watches that begin before it.
         let compacted = store.compacted_index().filter(|_| watch.is_behind);
         if let Some(first) = compacted.filter(|first| from < *first) {
+            let first = first.max(store.with_state(StateView::history_start));
             return Err(StoreError::ChangesForgotten { first });
         }
         let (mut changes, next) = store.changes(from, &watch.keys)?;
@@ -307,9 +307,18 @@ impl Feed for WatchStream {
         self.request.is_some() || (self.wants_progress && subscriber.caught_up_to().is_some())
     }
 
-    fn respond(&mut self, subscriber: &mut Subscriber) -> Result<Option<Bytes>, StoreError> {
+    async fn respond(&mut self, subscriber: &mut Subscriber) -> Result<Option<Bytes>, StoreError> {
+        if self.request.is_some() {
+            call::wait_for_forwarded_writes(&self.app).await;
+        }
         let response = match self.request.take() {
-            Some(request) => self.serve(request, subscriber),
+            Some(request) => match self.serve(request, subscriber) {
+                // Clients give up a refused watch, but resume all watches of a stream that fails.
+                Err(status) if status.cause.code() == ErrorCode::Overloaded => {
+                    return Err(Exhausted(Resource::Memory).into());
+                }
+                served => served.unwrap_or_else(|status| Some(self.refused(status.message))),
+            },
             None => self.progress(subscriber),
         };
         Ok(response.map(|response| self.encoding.encode_stream_item(&response)))

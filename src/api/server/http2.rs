@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use axum::http::{HeaderValue, Request, Response, header};
+use bitacora_admission::Account;
 use bitacora_tasks::{OnError, Tasks, Worker};
 use bytes::Bytes;
 use futures_util::future::{TryFutureExt, poll_immediate};
@@ -25,13 +26,15 @@ use tokio::time::{sleep, timeout};
 
 use super::listener::{Connection, HEAD_MAX_BYTES, LINGER, Server};
 use super::routes::Routes;
-use super::timeouts::{CHECKS_PER_TIMEOUT, Socket, WRITE_TIMEOUT};
+use super::timeouts::{CHECKS_PER_TIMEOUT, Socket};
 use super::unread_input::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, UnreadInput};
 use super::write_coalescing::CoalescingWriter;
 use crate::api::etcd::grpc;
 
 /// How often to ping an idle client. It may have lost power.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
+/// How long a client may leave one response unread. A paused client has as long to answer a ping.
+const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 /// A response is sent in chunks of this size. The connection keeps a chunk that it cannot send yet.
 const CHUNK_BYTES: usize = 64 << 10;
 /// How many requests may be canceled before the connection has accepted them. After a short pause
@@ -93,18 +96,20 @@ impl Server {
             };
             self.serve_http2_request(state, request.map(|body| Body::new(body.map_frame(count))))
         });
-        let connection = http2::Builder::new(LocalExecutor(self.tasks.clone()))
-            .timer(TokioTimer::new())
-            .auto_date_header(false)
-            .keep_alive_interval(PING_INTERVAL)
-            // Memory limits them. A call that waited for a stream could be the unlock that all
-            // others wait for.
-            .max_concurrent_streams(None)
-            .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .max_header_list_size(u32::try_from(HEAD_MAX_BYTES).unwrap_or(u32::MAX))
-            .serve_connection(TokioIo::new(socket), service);
+        let connection =
+            http2::Builder::new(LocalExecutor(self.tasks.clone(), state.client.account.clone()))
+                .timer(TokioTimer::new())
+                .auto_date_header(false)
+                .keep_alive_interval(PING_INTERVAL)
+                .keep_alive_timeout(STALL_TIMEOUT)
+                // Memory limits them. A call that waited for a stream could be the unlock that all
+                // others wait for.
+                .max_concurrent_streams(None)
+                .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
+                .initial_stream_window_size(STREAM_WINDOW_BYTES)
+                .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+                .max_header_list_size(u32::try_from(HEAD_MAX_BYTES).unwrap_or(u32::MAX))
+                .serve_connection(TokioIo::new(socket), service);
         let mut connection = pin!(connection);
         // Both branches are cancel-safe: the connection is polled again.
         tokio::select! {
@@ -207,17 +212,16 @@ impl HttpBody for ChunkedBody {
     }
 }
 
-/// Sends a response. Gives up if its client reads nothing for [`WRITE_TIMEOUT`] (SV4). The other
-/// responses of the connection continue.
-async fn send_with_timeout(mut stream: Pin<&mut impl Future<Output = ()>>) {
+/// Sends a response. False if its client reads nothing for [`STALL_TIMEOUT`] (SV4).
+async fn send_with_timeout(mut stream: Pin<&mut impl Future<Output = ()>>) -> bool {
     // Checks several times: the process may have had no CPU for a moment.
-    let pause = WRITE_TIMEOUT / u32::from(CHECKS_PER_TIMEOUT);
+    let pause = STALL_TIMEOUT / u32::from(CHECKS_PER_TIMEOUT);
     // Most responses never wait for their client, and need no timer.
     let (mut timer, mut checks, mut progress) = (None, 0_u8, SendProgress::default());
     std::future::poll_fn(|cx| {
         SEND_PROGRESS.set(progress);
         if stream.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(());
+            return Poll::Ready(true);
         }
         if SEND_PROGRESS.get() != progress {
             (timer, checks, progress) = (None, 0, SEND_PROGRESS.get());
@@ -229,21 +233,24 @@ async fn send_with_timeout(mut stream: Pin<&mut impl Future<Output = ()>>) {
             ready!(timer.get_or_insert_with(|| Box::pin(sleep(pause))).as_mut().poll(cx));
             (timer, checks) = (None, checks.saturating_add(1));
         }
-        Poll::Ready(())
+        Poll::Ready(false)
     })
-    .await;
+    .await
 }
 
 /// Starts tasks on the thread of the connection.
 #[derive(Clone)]
-struct LocalExecutor(Tasks);
+struct LocalExecutor(Tasks, Account);
 
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for LocalExecutor {
     fn execute(&self, stream: F) {
         // Boxed: each future around it would reserve space for a copy.
-        let mut stream = Box::pin(stream);
+        let (mut stream, account) = (Box::pin(stream), self.1.clone());
         let task = async move {
-            send_with_timeout(stream.as_mut()).await;
+            if !send_with_timeout(stream.as_mut()).await {
+                // gRPC's clients retry after a lost connection, but not after a reset stream.
+                account.evict();
+            }
             Ok::<_, Infallible>(())
         };
         self.0.spawn_on(&Worker::current(), "http-stream", OnError::Log, task);
@@ -273,7 +280,7 @@ mod tests {
         let long = || Body::from(vec![0; 2 * CHUNK_BYTES]);
         let events = stream::iter([Ok::<_, Infallible>("news")]).chain(stream::pending());
         let ends = async |response| {
-            timeout(10 * WRITE_TIMEOUT, send_with_timeout(pin!(response))).await.is_ok()
+            timeout(10 * STALL_TIMEOUT, send_with_timeout(pin!(response))).await.is_ok()
         };
         assert!(ends(read(long(), false)).await);
         assert!(!ends(read(Body::from_stream(events), true)).await);

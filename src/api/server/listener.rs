@@ -10,7 +10,8 @@
 //!   connection the time begins with the connection.
 //! - A drain ends. A busy connection ends after its response or at the deadline, an idle one
 //!   after a short time, so that a request that is already on its way is still served.
-//! - SV4 A connection ends if its client reads nothing of a response for 10 s (`timeouts`).
+//! - SV4 A connection ends if its client reads nothing of a response for 10 s (`timeouts`), or
+//!   nothing of one HTTP/2 stream for a minute (`http2`).
 
 mod accepted;
 

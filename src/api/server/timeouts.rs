@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 /// How long a client may read nothing of its response.
-pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the node reads and drops what a client still sends after the last response: as long as
 /// a body may take.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);

@@ -2,12 +2,13 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// How much of a request a client may send before the node has read it.
-pub(super) const STREAM_WINDOW_BYTES: u32 = 64 << 10;
+/// How much of a request a client may send before the node has read it. The largest value takes
+/// three round trips.
+pub(super) const STREAM_WINDOW_BYTES: u32 = 512 << 10;
 /// How much a client may send on all streams together. h2 counts each unread short message as 256
-/// bytes, and closes the connection when the sum reaches 4 MiB: half of this window. The
-/// keep-alives in one full stream count as about 2.3 MiB.
-pub(super) const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+/// bytes, and closes the connection when the sum reaches half of this window. The keep-alives in
+/// one full stream count as about 15 MiB.
+pub(super) const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 /// Memory of a frame in h2's queue, besides its payload.
 const FRAME_BYTES: usize = 280;
 /// The most that one stream can have in the queue, in short frames.

@@ -22,6 +22,8 @@ const CLOCK_SKEW_MAX_MS: u128 = 1_000;
 const LOW_SPACE_DIVISOR: u64 = 10;
 /// Free space is enough above this, whatever the size of the disk.
 const SPACE_AMPLE_BYTES: u64 = 10 << 30;
+/// Kubernetes expects a history of five minutes.
+const HISTORY_AGE_MIN_MS: u64 = 300_000;
 
 type CheckResult = Option<Finding>;
 
@@ -39,6 +41,7 @@ const MEMBER_CHECKS: &[fn(&MemberReport, &Report) -> CheckResult] = &[
     disk_full,
     low_disk_space,
     overloaded,
+    short_history,
     cpu_starved,
     clock_skew,
 ];
@@ -313,6 +316,18 @@ fn overloaded(_: &MemberReport, report: &Report) -> CheckResult {
          `bitacora token revoke NAME`. Otherwise spread it over the nodes, or raise \
          memory_max_bytes (for memory) or the limit on open files (for sockets)",
     ))
+}
+
+fn short_history(_: &MemberReport, report: &Report) -> CheckResult {
+    let age_ms = report.history_age_ms.unwrap_or_default();
+    (report.history_full && age_ms < HISTORY_AGE_MIN_MS).then(|| {
+        Warning.finding(
+            "short_history",
+            format!("memory limits its history to the last {} s", age_ms / 1000),
+            "a client that resumes a watch or continues a list after a longer time must read all \
+             keys again. Overwrite large values less often, or raise memory_max_bytes",
+        )
+    })
 }
 
 fn cpu_starved(_: &MemberReport, report: &Report) -> CheckResult {

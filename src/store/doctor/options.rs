@@ -64,7 +64,7 @@ pub(super) fn leader_option_mismatch(input: &DiagnosisInput<'_>) -> Option<Findi
         })
     })?;
     let next =
-        format!("set {name} to the same value on all nodes: only the leader's value applies");
+        format!("set {name} to the same value on all nodes, so that all leaders behave alike");
     Some(Severity::Warning.finding("leader_options", what, next))
 }
 

@@ -1,12 +1,15 @@
 //! Creates a new cluster of one node from a backup.
 //!
 //! The new cluster has an id of its own, so its node and the nodes of the old cluster refuse each
-//! other's messages. Indexes continue where the backup ends, so an index that a client remembers
-//! for a key stays valid. Tokens of the old cluster are not valid in the new one.
+//! other's messages. Keys keep their indexes, and new entries continue far above them (RS2).
+//! Tokens of the old cluster are not valid in the new one.
 //!
 //! # Invariants
 //! - RS1 The identity is written last, and no node starts with a log or a snapshot but without an
 //!   identity ([`identity::ensure_no_orphaned_files`]). So an incomplete directory is never used.
+//! - RS2 No index of the lost cluster, or of an earlier restore, is used again. Revisions, fencing
+//!   tokens and lease ids derive from indexes. This holds if clocks are roughly right, and no
+//!   cluster writes a million entries a second: `docs/adr/0031-indexes-after-a-restore.md`.
 
 use std::path::Path;
 
@@ -14,13 +17,44 @@ use bitacora_os::Os;
 use bitacora_peer::envelope::NodeIdentity;
 use bitacora_types::{ClusterId, Index, NodeName, NodeUrl, Position, RaftId, Term};
 
-use super::backup::VerifiedBackup;
+use super::backup::{BackupHeader, VerifiedBackup};
 use crate::identity::{self, Identity, InitialMember};
 use crate::raft::error::StartError;
 use crate::raft::{FirstNode, MemberNode, write_initial_files};
 
 /// The id of the new cluster's first node.
 const FIRST_NODE_ID: RaftId = RaftId::new(1);
+/// 2026-01-01, before the first release. A restore continues at the microseconds since then.
+const EPOCH_UNIX_MS: u64 = 1_767_225_600_000;
+/// Below this, an index is exact in JavaScript, and its lease ids fit into 63 bits. The clock
+/// reaches it in 2097.
+const INDEX_LIMIT: u64 = 1 << 51;
+/// How far the clock may be behind that of the node that made the backup.
+const CLOCK_SKEW_MAX_MS: u64 = 60_000;
+
+/// This machine's clock is wrong, so indexes of the lost cluster could be used again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the clock of this machine is {0}. New indexes derive from it, and must be above all that the \
+     lost cluster has used: correct the clock, and restore again"
+)]
+pub struct WrongClock(&'static str);
+
+/// The index after which the new cluster continues (RS2).
+///
+/// # Errors
+/// The clock is before the backup, or too far in the future.
+pub fn restored_index(header: &BackupHeader, now_unix_ms: u64) -> Result<Index, WrongClock> {
+    let created = header.created_unix_ms.max(EPOCH_UNIX_MS);
+    if now_unix_ms.saturating_add(CLOCK_SKEW_MAX_MS) < created {
+        return Err(WrongClock("behind the time of the backup"));
+    }
+    let [age_ms, clock_ms] = [created, EPOCH_UNIX_MS].map(|it| now_unix_ms.saturating_sub(it));
+    // The backup is ahead of the clock if it descends from a restore with a fast clock.
+    let continued = header.index.saturating_add(age_ms.saturating_mul(1000));
+    let index = continued.max(clock_ms.saturating_mul(1000)).saturating_add(1);
+    if index < INDEX_LIMIT { Ok(Index::new(index)) } else { Err(WrongClock("decades ahead")) }
+}
 
 /// The node of the new cluster.
 #[derive(Debug, Clone)]
@@ -33,6 +67,8 @@ pub struct RestoreTarget<'a> {
     pub name: NodeName,
     /// Its URL for other nodes.
     pub url: NodeUrl,
+    /// From [`restored_index`].
+    pub index: Index,
 }
 
 /// Durably restores a backup into an empty data directory.
@@ -63,10 +99,9 @@ pub fn restore(
         address: NodeIdentity { cluster: identity.cluster, node: FIRST_NODE_ID },
         member: MemberNode::new(target.name.clone(), target.url.clone()),
     };
-    let header = &contents.header;
-    let last = Position { term: Term::new(header.term), index: Index::new(header.index) };
+    let last = Position { term: Term::new(contents.header.term), index: target.index };
     let mut state = contents.state.clone();
-    state.clear_auth_tokens();
+    state.start_new_cluster(last);
     write_initial_files(os, node, last, &state.view())?;
     identity::save(&*os.disk, target.data_dir, &identity)?;
     Ok(identity)
@@ -95,6 +130,7 @@ mod tests {
             log_dir: Path::new("/data/log"),
             name: "node1".parse().unwrap(),
             url: "http://127.0.0.1:5000".parse().unwrap(),
+            index: Index::new(1 << 40),
         };
         restore(&os, contents, &target)
     }
@@ -108,6 +144,27 @@ mod tests {
         let (dir, log) = (Path::new("/data"), Path::new("/data/log"));
         assert_eq!(identity::load(disk, dir).unwrap(), None);
         identity::ensure_no_orphaned_files(disk, dir, log).is_err()
+    }
+
+    #[test]
+    fn a_later_restore_continues_above_all_that_earlier_clusters_can_have_reached_rs2() {
+        const HOUR_MS: u64 = 3_600_000;
+        let header = backup::read_and_verify(SAMPLE).unwrap().header;
+        let at = |hours: u64| EPOCH_UNIX_MS + hours * HOUR_MS;
+        let restored = |index, made, now| {
+            let mut header = header.clone();
+            (header.index, header.created_unix_ms) = (index, at(made));
+            restored_index(&header, at(now)).map(Index::get)
+        };
+        let an_hour_later = |index: u64| index + HOUR_MS * 999;
+        let first = restored(5000, 10, 11).unwrap();
+        assert!(first > an_hour_later(5000));
+        for (index, made) in [(5000, 10), (10, 1), (first + 1, 11)] {
+            assert!(restored(index, made, 12).unwrap() > an_hour_later(first));
+        }
+        assert_eq!(restored(first, 11, 11), Ok(first + 1), "no lineage gets ahead of the clock");
+        assert!(restored(1 << 50, 10, 11).unwrap() > an_hour_later(1 << 50));
+        assert!(restored(5000, 10, 9).is_err() && restored(5000, 10, 72 * 8766).is_err());
     }
 
     #[test]

@@ -90,6 +90,11 @@ impl Leadership {
         to: Option<RaftId>,
         deadline: Instant,
     ) -> Result<RaftId, TransferError> {
+        let (status, now) = (self.raft.status(), Instant::now());
+        if status.role == Role::Leader {
+            let early = now + deadline.saturating_duration_since(now) / 4;
+            self.raft.wait_for_inherited_leases(status.term, early).await;
+        }
         let status = self.raft.status();
         if status.role != Role::Leader {
             return Err(TransferError::NotLeader);

@@ -16,6 +16,7 @@ use super::plan::MembershipChange;
 use crate::control::{self, ControlRequest, ControlResponse, MembershipStatus};
 use crate::identity::{InitialMember, MemberRecord, RANDOM_ID_MIN};
 use crate::leadership::transfer::TransferError;
+use crate::lease_handover::remaining_leases;
 use crate::raft::{MemberNode, POLL_INTERVAL};
 use crate::status::Member;
 
@@ -51,6 +52,7 @@ impl Cluster {
             | ControlRequest::TransferLeadership { cluster_id, .. }
             | ControlRequest::CheckMembership { cluster_id, .. }
             | ControlRequest::DiskSpace { cluster_id }
+            | ControlRequest::RemainingLeases { cluster_id, .. }
             | ControlRequest::Acknowledged { cluster_id, .. }
             | ControlRequest::CheckRejoin { cluster_id, .. }
                 if cluster_id != cluster =>
@@ -82,19 +84,19 @@ impl Cluster {
                 let wall_unix_ms = Some(self.inner.raft.context().os.clock.wall_unix_ms());
                 ControlResponse { disk: Some(self.inner.disks.local_space()), wall_unix_ms, ..base }
             }
+            ControlRequest::RemainingLeases { term, from, .. } => {
+                ControlResponse { leases: remaining_leases(&self.inner.raft, term, from), ..base }
+            }
             ControlRequest::Acknowledged { durability: report, .. } => {
                 self.handle_durability_report(&report).await;
                 ControlResponse { durability: Some(self.durability_report()), ..base }
             }
             ControlRequest::CheckRejoin { raft_id, term, index, .. } => {
-                let wait =
-                    self.check_quorum_without_node(RaftId::new(raft_id), term, index).await.err();
+                let node = RaftId::new(raft_id);
                 ControlResponse {
-                    retry_reason: wait,
+                    retry_reason: self.check_quorum_without_node(node, term, index).await.err(),
                     leader: self.remote_leader_url(),
-                    membership: Some(
-                        self.membership_status(RaftId::new(raft_id), Index::default()),
-                    ),
+                    membership: Some(self.membership_status(node, Index::default())),
                     durability: Some(self.durability_report()),
                     members: self.member_records(),
                     ..base

@@ -43,6 +43,7 @@ fn written_keys(txn: &Txn) -> Vec<&[u8]> {
             TxnOp::Txn(txn) | TxnOp::Branch(txn) => written.extend(written_keys(txn)),
             TxnOp::Get { .. }
             | TxnOp::List { .. }
+            | TxnOp::Scan { .. }
             | TxnOp::Grant { .. }
             | TxnOp::Revoke { .. }
             | TxnOp::Compact { .. } => {}

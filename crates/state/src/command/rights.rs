@@ -156,7 +156,7 @@ impl Authorizer<'_> {
     fn check_op(&self, op: &TxnOp) -> Result<(), Denied> {
         match op {
             TxnOp::Get { key } => self.check(Right::Read, &key.into()),
-            TxnOp::List { keys, .. } => self.check(Right::Read, keys),
+            TxnOp::List { keys, .. } | TxnOp::Scan { keys } => self.check(Right::Read, keys),
             // The results reveal whether the keys existed.
             TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Add { key, .. } => {
                 self.check_read_write(&key.into())

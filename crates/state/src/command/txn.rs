@@ -3,9 +3,11 @@
 //! Conditions treat missing keys and empty ranges as etcd does, so that etcd's clients can use the
 //! same transactions.
 
+use std::fmt;
 use std::ops::RangeBounds;
 
 use bitacora_types::{Index, KEY_MAX_BYTES, Key, KeyEntry, LeaseId, ValidationError, Value, names};
+use imbl::OrdMap;
 
 use super::StateGrowth;
 
@@ -61,6 +63,7 @@ impl Txn {
             | TxnOp::Delete { .. }
             | TxnOp::Get { .. }
             | TxnOp::List { .. }
+            | TxnOp::Scan { .. }
             | TxnOp::Revoke { .. }
             | TxnOp::Compact { .. } => StateGrowth::None,
             TxnOp::Txn(txn) | TxnOp::Branch(txn) => txn.growth(),
@@ -77,6 +80,7 @@ impl Txn {
             TxnOp::Delete { keys: deleted } => keys.overlaps(deleted),
             TxnOp::Get { .. }
             | TxnOp::List { .. }
+            | TxnOp::Scan { .. }
             | TxnOp::Grant { .. }
             | TxnOp::Revoke { .. }
             | TxnOp::Compact { .. } => false,
@@ -127,6 +131,13 @@ pub enum Operand {
     /// The value as an integer, as [`TxnOp::Add`] reads it: 0 for a missing key. For any other
     /// value, no relation holds.
     Integer(i64),
+}
+
+impl Operand {
+    /// The bytes that a comparison may read.
+    pub(crate) fn value_len(&self) -> usize {
+        if let Self::Value(value) = self { value.as_bytes().len() } else { 0 }
+    }
 }
 
 names! {
@@ -188,6 +199,12 @@ pub enum TxnOp {
         keys: KeyRange,
         /// Maximum number of keys.
         limit: u32,
+    },
+    /// Keeps the keys of a range as they are at this point, without reading them. It takes constant
+    /// time and has no limit: the node that responds reads them afterwards.
+    Scan {
+        /// The keys.
+        keys: KeyRange,
     },
     /// Grants a lease.
     Grant {
@@ -314,6 +331,46 @@ pub struct TxnResult {
     pub results: Vec<TxnOpResult>,
 }
 
+impl TxnResult {
+    /// The results of all `Scan` operations, nested ones included.
+    pub fn snapshots(&self) -> Vec<&KeySnapshot> {
+        let snapshots = self.results.iter().flat_map(|result| match result {
+            TxnOpResult::Scanned(snapshot) => vec![snapshot],
+            TxnOpResult::Txn(nested) => nested.snapshots(),
+            _ => Vec::new(),
+        });
+        snapshots.collect()
+    }
+}
+
+/// The keys of a range at one point of a transaction. It keeps all values of that state in memory.
+#[derive(Clone)]
+pub struct KeySnapshot {
+    pub(crate) map: OrdMap<Key, KeyEntry>,
+    pub(crate) keys: KeyRange,
+}
+
+impl KeySnapshot {
+    /// The keys in order. They are looked up while the iterator runs.
+    pub fn iter(&self) -> impl Iterator<Item = (&Key, &KeyEntry)> {
+        self.map.range::<_, [u8]>(self.keys.bounds())
+    }
+}
+
+impl PartialEq for KeySnapshot {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl Eq for KeySnapshot {}
+
+impl fmt::Debug for KeySnapshot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.iter()).finish()
+    }
+}
+
 /// What an operation of a transaction did.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TxnOpResult {
@@ -341,6 +398,8 @@ pub enum TxnOpResult {
         /// The next key, if there are more than the limit.
         next: Option<Key>,
     },
+    /// A `Scan`. An encoded outcome has [`Self::Evicted`] in its place.
+    Scanned(KeySnapshot),
     /// A `Grant`.
     Granted {
         /// The id of the lease.
@@ -378,7 +437,7 @@ pub enum TxnError {
     #[error("lease {0} exists already; leave out the id to get a new one")]
     LeaseExists(LeaseId),
     /// All keys of a lease are removed in one entry.
-    #[error("lease {0} has 10,000 keys, and cannot have more; grant another one")]
+    #[error("lease {0} has 250,000 keys, and cannot have more; grant another one")]
     LeaseFull(LeaseId),
     /// Placeholder for the error of an old transaction, which was evicted.
     #[error("the transaction failed, and the reason is no longer kept")]
@@ -393,6 +452,6 @@ pub enum TxnError {
     #[error("the ranges of the transaction have more than {0} keys; use smaller ranges")]
     TooManyKeys(usize),
     /// The response would be too large.
-    #[error("the transaction reads or compares more than {0} bytes; read fewer or smaller values")]
+    #[error("the transaction reads more than {0} bytes; read fewer or smaller values")]
     TooManyBytes(usize),
 }

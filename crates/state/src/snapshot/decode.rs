@@ -65,7 +65,7 @@ pub fn decode_with_join(
         return Err(SnapshotError::Corrupt("its entries do not match its state hash"));
     }
     let limit = HistoryLimit::of_bytes(changes_max_bytes);
-    view.changes = input.changes(&view, limit.free_bytes(view.resident_bytes()))?;
+    view.changes = input.changes(&view, view.history_max_bytes(limit))?;
     view.set_history_limit(limit);
     let found = input.crc;
     let expected = u32::from_le_bytes(input.array("checksum")?);

@@ -10,7 +10,8 @@ use crate::api::etcd::proto::{
 impl CampaignRequest {
     /// Sets the client's key and reads it. A key that is queued already keeps its position.
     pub(crate) fn enqueue_txn(&self) -> TxnRequest {
-        let key = [&self.name, format!("/{:x}", self.lease).as_bytes()].concat();
+        let (sign, id) = (if self.lease < 0 { "-" } else { "" }, self.lease.unsigned_abs());
+        let key = [&self.name, format!("/{sign}{id:x}").as_bytes()].concat();
         let range = RangeRequest { key: key.clone(), keys_only: true, ..RangeRequest::default() };
         let read = RequestOp { request: Some(RequestRange(range)) };
         let success = vec![put(key, self.value.clone(), self.lease), read];

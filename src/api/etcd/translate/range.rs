@@ -49,7 +49,7 @@ pub(crate) fn to_key_value(key: &Key, entry: &KeyEntry, keys_only: bool) -> KeyV
         mod_revision: to_i64(metadata.modify_index.get()),
         version: to_i64(metadata.version),
         value,
-        lease: metadata.lease.map_or(0, |id| to_i64(id.get())),
+        lease: metadata.lease.map_or(0, lease_number),
     }
 }
 
@@ -170,9 +170,14 @@ impl RangeRequest {
     }
 }
 
-/// The lease with this number; `None` for 0, which stands for none, and for a negative number.
+/// The lease with this number; `None` for 0, which stands for none.
 pub(crate) fn to_lease_id(number: i64) -> Option<LeaseId> {
-    u64::try_from(number).ok().and_then(LeaseId::new)
+    LeaseId::new(number.cast_unsigned())
+}
+
+/// The number of a lease in a message. Only a client chooses a negative one.
+pub(crate) const fn lease_number(lease: LeaseId) -> i64 {
+    lease.get().cast_signed()
 }
 
 #[cfg(test)]

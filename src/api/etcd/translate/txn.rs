@@ -1,19 +1,19 @@
 //! Writes and transactions.
 
-use std::collections::{BTreeSet, VecDeque};
-use std::convert::Infallible;
+use std::collections::BTreeSet;
 use std::slice::Iter;
 
 use bitacora_state::command::txn::{
-    Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Txn, TxnOp, TxnOpResult, TxnResult,
+    Condition, Field, KeyRange, KeySnapshot, NESTING_MAX, Operand, Relation, Txn, TxnOp,
+    TxnOpResult, TxnResult,
 };
 use bitacora_state::command::{Command, Expiry, Precondition};
-use bitacora_types::{Key, KeyEntry, ValidationError, Value};
+use bitacora_types::{Key, ValidationError, Value};
 
-use super::range::{self, to_i64, to_key_value};
+use super::range::{self, to_i64};
 use crate::api::etcd::errors::{
-    DUPLICATE_KEY, EMPTY_KEY, EtcdError, LEASE_GIVEN, LEASE_NOT_FOUND, NO_SUCH_KEY,
-    TOO_MANY_OPERATIONS, UNKNOWN_OPTION, VALUE_GIVEN,
+    DUPLICATE_KEY, EMPTY_KEY, EtcdError, LEASE_GIVEN, NO_SUCH_KEY, TOO_MANY_OPERATIONS,
+    UNKNOWN_OPTION, VALUE_GIVEN,
 };
 use crate::api::etcd::proto::compare::{CompareResult, CompareTarget};
 use crate::api::etcd::proto::request_op::Request::{
@@ -23,8 +23,8 @@ use crate::api::etcd::proto::response_op::Response::{
     self, ResponseDeleteRange, ResponsePut, ResponseRange, ResponseTxn,
 };
 use crate::api::etcd::proto::{
-    Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
-    RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
+    Compare, DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 
 /// Maximum length of each list of a transaction. A nested transaction gets only what its parent
@@ -47,12 +47,47 @@ pub(crate) enum InvalidRequest {
     Unsupported(&'static str),
 }
 
+/// Reads the keys for the response to a write or a transaction.
+pub(crate) trait RangeReader {
+    /// Why the keys cannot be returned.
+    type Error;
+
+    /// Selects from the result of a scan. A range at a revision has none: what was there then does
+    /// not depend on the transaction.
+    fn read(
+        &mut self,
+        range: &RangeRequest,
+        scanned: Option<&KeySnapshot>,
+    ) -> Result<RangeResponse, Self::Error>;
+}
+
+fn next_scan<'a>(results: &mut Iter<'a, TxnOpResult>) -> Option<&'a KeySnapshot> {
+    if let Some(TxnOpResult::Scanned(keys)) = results.next() { Some(keys) } else { None }
+}
+
+/// Takes the result of the scan for `prev_kv`, if there is one.
+fn previous_keys<R: RangeReader>(
+    prev_kv: bool,
+    results: &mut Iter<'_, TxnOpResult>,
+    reader: &mut R,
+) -> Result<Vec<KeyValue>, R::Error> {
+    match prev_kv.then(|| next_scan(results)).flatten() {
+        Some(keys) => Ok(reader.read(&RangeRequest::default(), Some(keys))?.kvs),
+        None => Ok(Vec::new()),
+    }
+}
+
 impl PutRequest {
+    /// What it reads for `prev_kv`.
+    pub(crate) fn previous_range(&self) -> Option<RangeRequest> {
+        self.prev_kv.then(|| RangeRequest { key: self.key.clone(), ..RangeRequest::default() })
+    }
+
     /// With `prev_kv`, the first op reads the key.
     fn to_ops(&self) -> Result<Vec<TxnOp>, InvalidRequest> {
         let put = self.to_op()?;
-        let key = self.prev_kv.then(|| Key::new(&self.key)).transpose()?;
-        Ok(key.map(|key| TxnOp::Get { key }).into_iter().chain([put]).collect())
+        let read = self.previous_range().map(|range| range.to_op()).transpose()?;
+        Ok(read.into_iter().chain([put]).collect())
     }
 
     /// The op that sets the key.
@@ -67,10 +102,7 @@ impl PutRequest {
             return Err(LEASE_GIVEN.into());
         }
         let (key, value) = (Key::new(&self.key)?, Value::new(&self.value)?);
-        let lease = match self.lease {
-            0 => None,
-            lease => Some(range::to_lease_id(lease).ok_or(LEASE_NOT_FOUND)?),
-        };
+        let lease = range::to_lease_id(self.lease);
         Ok(if self.ignore_value || self.ignore_lease {
             let value = (!self.ignore_value).then_some(value);
             TxnOp::Update { key, value, lease: (!self.ignore_lease).then_some(lease) }
@@ -97,18 +129,24 @@ impl PutRequest {
     }
 
     /// Takes the results of the ops.
-    pub(crate) fn response(&self, results: &mut Iter<'_, TxnOpResult>) -> PutResponse {
-        let read = if self.prev_kv { results.next() } else { None };
+    pub(crate) fn response<R: RangeReader>(
+        &self,
+        results: &mut Iter<'_, TxnOpResult>,
+        reader: &mut R,
+    ) -> Result<PutResponse, R::Error> {
+        let prev_kv = previous_keys(self.prev_kv, results, reader)?.pop();
         results.next();
-        let prev_kv = match read {
-            Some(TxnOpResult::Got(Some((key, entry)))) => Some(to_key_value(key, entry, false)),
-            _ => None,
-        };
-        PutResponse { header: None, prev_kv }
+        Ok(PutResponse { header: None, prev_kv })
     }
 }
 
 impl DeleteRangeRequest {
+    /// What it reads for `prev_kv`.
+    pub(crate) fn previous_range(&self) -> Option<RangeRequest> {
+        let Self { key, range_end, .. } = Some(self).filter(|it| it.prev_kv)?.clone();
+        Some(RangeRequest { key, range_end, ..RangeRequest::default() })
+    }
+
     /// The command of a deletion. That of a single key needs no right to read.
     ///
     /// # Errors
@@ -125,25 +163,23 @@ impl DeleteRangeRequest {
     /// With `prev_kv`, the first op reads the keys.
     fn to_ops(&self) -> Result<Vec<TxnOp>, InvalidRequest> {
         let keys = range::key_range(&self.key, &self.range_end)?.validated()?;
-        let read = self.prev_kv.then(|| TxnOp::List { keys: keys.clone(), limit: u32::MAX });
+        let read = self.prev_kv.then(|| TxnOp::Scan { keys: keys.clone() });
         Ok(read.into_iter().chain([TxnOp::Delete { keys }]).collect())
     }
 
     /// Takes the results of the ops.
-    pub(crate) fn response(&self, results: &mut Iter<'_, TxnOpResult>) -> DeleteRangeResponse {
-        let read = if self.prev_kv { results.next() } else { None };
+    pub(crate) fn response<R: RangeReader>(
+        &self,
+        results: &mut Iter<'_, TxnOpResult>,
+        reader: &mut R,
+    ) -> Result<DeleteRangeResponse, R::Error> {
+        let prev_kvs = previous_keys(self.prev_kv, results, reader)?;
         let deleted = match results.next() {
             Some(TxnOpResult::Deleted { count }) => to_i64(*count),
             _ => 0,
         };
-        let prev_kvs =
-            listed_items(read).iter().map(|(key, entry)| to_key_value(key, entry, false));
-        DeleteRangeResponse { header: None, deleted, prev_kvs: prev_kvs.collect() }
+        Ok(DeleteRangeResponse { header: None, deleted, prev_kvs })
     }
-}
-
-fn listed_items(result: Option<&TxnOpResult>) -> &[(Key, KeyEntry)] {
-    if let Some(TxnOpResult::Listed { items, .. }) = result { items } else { &[] }
 }
 
 impl TxnRequest {
@@ -197,61 +233,40 @@ impl TxnRequest {
         self.success.iter().chain(&self.failure).all(RequestOp::is_read_only)
     }
 
-    /// All ranges that the transaction may read. One at a revision is not an op of the translated
-    /// transaction: what was there then does not depend on the transaction.
-    pub(crate) fn ranges(&mut self) -> Vec<&mut RangeRequest> {
-        let mut ranges = Vec::new();
-        for operation in self.success.iter_mut().chain(&mut self.failure) {
-            match &mut operation.request {
-                Some(RequestRange(range)) => ranges.push(range),
-                Some(RequestTxn(txn)) => ranges.extend(txn.ranges()),
-                _ => {}
-            }
-        }
-        ranges
-    }
-
-    /// The ranges at a revision in the branches that were taken. `txn_result` is what the
-    /// transaction did, which must only read.
-    pub(crate) fn historical_ranges(&self, txn_result: &TxnResult) -> Vec<&RangeRequest> {
-        let operations = if txn_result.succeeded { &self.success } else { &self.failure };
-        let mut results = txn_result.results.iter();
-        operations.iter().flat_map(|one| one.historical_ranges(&mut results)).collect()
+    /// All ranges that the response may have, in the order of the request.
+    pub(crate) fn ranges(&self) -> Vec<RangeRequest> {
+        let operations = self.success.iter().chain(&self.failure);
+        let ranges = operations.flat_map(|operation| match &operation.request {
+            Some(RequestRange(range)) => vec![range.clone()],
+            Some(RequestPut(put)) => Vec::from_iter(put.previous_range()),
+            Some(RequestDeleteRange(delete)) => Vec::from_iter(delete.previous_range()),
+            Some(RequestTxn(txn)) => txn.ranges(),
+            None => Vec::new(),
+        });
+        ranges.collect()
     }
 
     /// What the transaction did. The responses inside it have the revision before the first change,
-    /// or after it. `historical_ranges` has what was found at old revisions.
-    pub(crate) fn response(
+    /// or after it.
+    pub(crate) fn response<R: RangeReader>(
         &self,
         txn_result: &TxnResult,
         [mut now, after]: [i64; 2],
-        historical_ranges: &mut HistoricalRanges,
-    ) -> TxnResponse {
+        reader: &mut R,
+    ) -> Result<TxnResponse, R::Error> {
         let operations = if txn_result.succeeded { &self.success } else { &self.failure };
         let mut results = txn_result.results.iter();
         let responses = operations.iter().map(|one| {
             let next = one.revision(&results, [now, after]);
             let before = std::mem::replace(&mut now, next);
             let header = Some(ResponseHeader { revision: now, ..ResponseHeader::default() });
-            ResponseOp {
-                response: one.response(&mut results, header, [before, after], historical_ranges),
-            }
+            Ok(ResponseOp {
+                response: one.response(&mut results, header, [before, after], reader)?,
+            })
         });
-        TxnResponse {
-            header: None,
-            succeeded: txn_result.succeeded,
-            responses: responses.collect(),
-        }
+        let responses = responses.collect::<Result<_, _>>()?;
+        Ok(TxnResponse { header: None, succeeded: txn_result.succeeded, responses })
     }
-}
-
-/// The ranges of a transaction that were read at an old revision, with what was there, in the
-/// order of the request.
-pub(crate) type HistoricalRanges = VecDeque<(RangeRequest, RangeResponse)>;
-
-/// Whether a transaction changed a key.
-pub(crate) fn changed_any_key(txn_result: &TxnResult) -> bool {
-    txn_result.results.iter().any(has_changed_a_key)
 }
 
 fn has_changed_a_key(result: &TxnOpResult) -> bool {
@@ -259,7 +274,7 @@ fn has_changed_a_key(result: &TxnOpResult) -> bool {
         TxnOpResult::Put { .. } | TxnOpResult::Added { .. } => true,
         TxnOpResult::Deleted { count } => *count > 0,
         TxnOpResult::Revoked { keys } => keys.is_some_and(|keys| keys > 0),
-        TxnOpResult::Txn(txn_result) => changed_any_key(txn_result),
+        TxnOpResult::Txn(nested) => nested.results.iter().any(has_changed_a_key),
         _ => false,
     }
 }
@@ -277,24 +292,11 @@ impl RequestOp {
         if let Some(RequestTxn(txn)) = &self.request { Some(txn) } else { None }
     }
 
-    fn historical_ranges(&self, results: &mut Iter<'_, TxnOpResult>) -> Vec<&RangeRequest> {
-        match &self.request {
-            Some(RequestRange(range)) if range.revision_index().is_some() => vec![range],
-            Some(RequestTxn(txn)) => match results.next() {
-                Some(TxnOpResult::Txn(txn_result)) => txn.historical_ranges(txn_result),
-                _ => Vec::new(),
-            },
-            _ => {
-                results.next();
-                Vec::new()
-            }
-        }
-    }
-
     fn to_ops(&self, remaining: usize, depth: u32) -> Result<Vec<TxnOp>, InvalidRequest> {
         match &self.request {
-            Some(RequestRange(range)) if range.revision_index().is_some() => Ok(Vec::new()),
-            Some(RequestRange(range)) => range.to_op().map(|op| vec![op]),
+            Some(RequestRange(range)) => {
+                Ok(Vec::from_iter(Some(range.to_op()?).filter(|_| range.revision <= 0)))
+            }
             Some(RequestPut(put)) => put.to_ops(),
             Some(RequestDeleteRange(delete)) => delete.to_ops(),
             Some(RequestTxn(txn)) => {
@@ -316,53 +318,40 @@ impl RequestOp {
         if results.clone().take(op_count).any(has_changed_a_key) { after } else { before }
     }
 
-    fn response(
+    fn response<R: RangeReader>(
         &self,
         results: &mut Iter<'_, TxnOpResult>,
         header: Option<ResponseHeader>,
         revisions: [i64; 2],
-        historical_ranges: &mut HistoricalRanges,
-    ) -> Option<Response> {
-        match &self.request {
-            Some(RequestRange(range)) if range.revision_index().is_some() => {
-                // Those before it are in a branch that was not taken.
-                let mut rest = std::iter::from_fn(|| historical_ranges.pop_front());
-                let (_, found) = rest.find(|(request, _)| request == range).unwrap_or_default();
-                Some(ResponseRange(RangeResponse { header, ..found }))
+        reader: &mut R,
+    ) -> Result<Option<Response>, R::Error> {
+        let Some(request) = &self.request else { return Ok(None) };
+        Ok(Some(match request {
+            RequestRange(range) => {
+                let scanned = if range.revision > 0 { None } else { next_scan(results) };
+                ResponseRange(RangeResponse { header, ..reader.read(range, scanned)? })
             }
-            Some(RequestRange(range)) => {
-                let found = listed_items(results.next()).iter().map(|(key, entry)| (key, entry));
-                let Ok(found) = range.select(found, |_| Ok::<_, Infallible>(()));
-                let found = found.response();
-                Some(ResponseRange(RangeResponse { header, ..found }))
+            RequestPut(put) => {
+                ResponsePut(PutResponse { header, ..put.response(results, reader)? })
             }
-            Some(RequestPut(put)) => {
-                let response = PutResponse { header, ..put.response(results) };
-                Some(ResponsePut(response))
+            RequestDeleteRange(delete) => {
+                let response = delete.response(results, reader)?;
+                ResponseDeleteRange(DeleteRangeResponse { header, ..response })
             }
-            Some(RequestDeleteRange(delete)) => {
-                let response = DeleteRangeResponse { header, ..delete.response(results) };
-                Some(ResponseDeleteRange(response))
-            }
-            Some(RequestTxn(txn)) => {
-                let txn_result = match results.next() {
-                    Some(TxnOpResult::Txn(txn_result)) => {
-                        txn.response(txn_result, revisions, historical_ranges)
-                    }
+            RequestTxn(txn) => {
+                let response = match results.next() {
+                    Some(TxnOpResult::Txn(nested)) => txn.response(nested, revisions, reader)?,
                     _ => TxnResponse::default(),
                 };
-                let header = Some(ResponseHeader::default());
-                Some(ResponseTxn(TxnResponse { header, ..txn_result }))
+                ResponseTxn(TxnResponse { header: Some(ResponseHeader::default()), ..response })
             }
-            None => None,
-        }
+        }))
     }
 }
 
 impl RangeRequest {
-    /// Reads the whole range, because its keys are counted.
     fn to_op(&self) -> Result<TxnOp, InvalidRequest> {
-        Ok(TxnOp::List { keys: self.key_range()?.validated()?, limit: u32::MAX })
+        Ok(TxnOp::Scan { keys: self.key_range()?.validated()? })
     }
 }
 
@@ -383,7 +372,10 @@ fn condition(compare: &Compare) -> Result<Condition, InvalidRequest> {
             CompareTarget::Version => (Field::Version, compare.version),
             CompareTarget::Create => (Field::CreateIndex, compare.create_revision),
             CompareTarget::Mod => (Field::ModifyIndex, compare.mod_revision),
-            CompareTarget::Lease => (Field::Lease, compare.lease),
+            CompareTarget::Lease => {
+                let operand = Operand::Number(Field::Lease, compare.lease.cast_unsigned());
+                return Ok(Condition { keys, relation, operand });
+            }
         };
     // No key has a negative number, or one that is as large as this.
     let (relation, number) = match (u64::try_from(number), relation) {

@@ -25,7 +25,7 @@ use crate::api::common::forward;
 use crate::api::common::params::{self, Param, Params};
 use crate::api::{App, FaultInjector};
 use crate::store::doctor::{self, Finding, MemberReport, Options, Report, Security, Severity};
-use crate::store::{Member, MemberStatus, SpaceLevel};
+use crate::store::{Member, MemberStatus, SpaceLevel, StateView};
 
 /// Maximum time for the report of one member.
 pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -107,6 +107,9 @@ pub(super) fn local_report(app: &App) -> Report {
         disk_free_bytes: space.map(|space| space.free),
         disk_full: app.store.disk_space().level != SpaceLevel::Enough,
         state_full: app.store.is_state_full(),
+        history_age_ms: (app.store.with_state(StateView::history_start_unix_ms))
+            .map(|start| app.store.wall_unix_ms().saturating_sub(start)),
+        history_full: app.store.with_state(StateView::is_history_full),
         shortage: app
             .admission
             .last_shortage()

@@ -240,7 +240,7 @@ async fn long_poll(app: &App, head: &Parts, key: &Key) -> Result<Duration, ApiEr
         _ = timeout(max_wait, changed) => {}
         () = stop.wait_until_requested() => {}
         // The read that follows reports that there is no leader.
-        () = feed::wait_until_stale(app) => {}
+        () = feed::wait_until_stale(app, feed::MAX_STALENESS_DEFAULT) => {}
     }
     Ok(started.elapsed())
 }

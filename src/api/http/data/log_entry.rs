@@ -260,6 +260,7 @@ impl From<&TxnOp> for LoggedOperation {
             TxnOp::Delete { keys } => on("delete", keys),
             TxnOp::Get { key } => on("get", &key.into()),
             TxnOp::List { keys, limit } => Self { limit: Some(*limit), ..on("list", keys) },
+            TxnOp::Scan { keys } => on("list", keys),
             TxnOp::Grant { lease, ttl_ms } => {
                 Self { lease: lease.map(id), ttl: Some(format!("{ttl_ms}ms")), ..new("grant") }
             }

@@ -16,6 +16,7 @@ use http_body::Frame;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_with::skip_serializing_none;
+use tokio::time::Instant;
 
 use crate::api::App;
 use crate::api::common::auth::access::Access;
@@ -23,9 +24,9 @@ use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, Framing};
 use crate::api::common::fields::{EntryFields, Item, KeyFields, item, to_json};
-use crate::api::common::params::{self, Param, ParamKind, Params};
+use crate::api::common::params::{self, Param, ParamKind, Params, TIMEOUT_MAX};
 use crate::api::common::read;
-use crate::store::{KeyChange, StoreError, Subscriber, SubscriptionId};
+use crate::store::{KeyChange, Store, StoreError, Subscriber, SubscriptionId};
 
 /// Keys in one line of the current state.
 const STATE_LINE_KEYS: usize = 1000;
@@ -170,10 +171,12 @@ impl Feed for WatchFeed {
 
     /// Sends a page of the first state. It comes from the history: a view would keep all old values
     /// for as long as the client reads.
-    fn respond(&mut self, _: &mut Subscriber) -> Result<Option<Bytes>, StoreError> {
+    async fn respond(&mut self, _: &mut Subscriber) -> Result<Option<Bytes>, StoreError> {
         let Some((keys, after)) = self.state.take() else { return Ok(None) };
         let at = after.previous().unwrap_or_default();
-        let page = self.app.store.list_at(&keys, STATE_LINE_KEYS, at)?;
+        let (range, deadline) = (keys.clone(), Instant::now() + TIMEOUT_MAX);
+        let list = move |store: &Store| store.list_at(&range, STATE_LINE_KEYS, at);
+        let page = read::run_blocking(&self.app, &self.budget, deadline, list).await??;
         self.state = page.next.map(|next| (keys.intersect(next.as_bytes().to_vec(), None), after));
         let items = page.items.iter().map(|(key, entry)| item(key, entry, false));
         let state = WatchLine::State { state: items.collect() };

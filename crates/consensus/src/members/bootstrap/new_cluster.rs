@@ -395,6 +395,7 @@ impl Bootstrapper {
             | ControlRequest::TransferLeadership { .. }
             | ControlRequest::CheckMembership { .. }
             | ControlRequest::DiskSpace { .. }
+            | ControlRequest::RemainingLeases { .. }
             | ControlRequest::Acknowledged { .. }
             | ControlRequest::CheckRejoin { .. } => {
                 let why = "this node belongs to no cluster yet";

@@ -220,11 +220,8 @@ impl StateMachine {
 
     /// Sets the memory that the history may take, if its part of `memory_max_bytes` has that much.
     pub(crate) fn set_history_limit(&self, max_bytes: u64) {
-        let limit = self.shared.context.history;
-        let mut state = AbortOnPanicGuard::new(self.shared.state.write());
-        let total_bytes = state.current().resident_bytes().saturating_add(max_bytes);
-        let total_bytes = total_bytes.min(limit.total_bytes);
-        state.set_history_limit(HistoryLimit { total_bytes, ..limit });
+        let limit = HistoryLimit { max_bytes, ..self.shared.context.history };
+        AbortOnPanicGuard::new(self.shared.state.write()).set_history_limit(limit);
     }
 
     /// The current state, and the metadata for a snapshot of it.

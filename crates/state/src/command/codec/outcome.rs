@@ -174,7 +174,7 @@ fn put_txn_result(out: &mut BytesMut, TxnResult { succeeded, results }: &TxnResu
                 out.put_u8(8);
                 put_index(out, keys.map(Index::new));
             }
-            TxnOpResult::Evicted => out.put_u8(9),
+            TxnOpResult::Evicted | TxnOpResult::Scanned(_) => out.put_u8(9),
             TxnOpResult::Compacted => out.put_u8(10),
         }
     }

@@ -8,7 +8,7 @@
 //!            5 list: range, u32 limit; 6 txn; 7 put with a lease: u64 lease, key, value;
 //!            8 grant: u64 lease, or 0, u64 ttl_ms; 9 revoke: u64 lease, u8 known, u64 index;
 //!            10 update: key, u8 has a value, value, u8 has a lease, u64 lease, or 0;
-//!            11 compact: u64 index; 12 branch: txn
+//!            11 compact: u64 index; 12 branch: txn; 13 scan: range
 //! range:     u16 length, start | u8 = 0 no end, 1 end: u16 length, end; 2 only the key `start`
 //! ```
 
@@ -38,6 +38,7 @@ const REVOKE: u8 = 9;
 const UPDATE: u8 = 10;
 const COMPACT: u8 = 11;
 const BRANCH: u8 = 12;
+const SCAN: u8 = 13;
 
 pub(super) fn put_txn(out: &mut BytesMut, Txn { conditions, then, otherwise, .. }: &Txn) {
     put_count(out, conditions.len());
@@ -124,6 +125,10 @@ fn put_op(out: &mut BytesMut, op: &TxnOp) {
             out.put_u8(LIST);
             put_range(out, keys);
             out.put_u32_le(*limit);
+        }
+        TxnOp::Scan { keys } => {
+            out.put_u8(SCAN);
+            put_range(out, keys);
         }
         TxnOp::Grant { lease, ttl_ms } => {
             out.put_u8(GRANT);
@@ -229,6 +234,7 @@ impl Decoder<'_> {
                 TxnOp::Add { key, amount: i64::from_le_bytes(self.array("amount")?) }
             }
             DELETE => TxnOp::Delete { keys: self.range()? },
+            SCAN => TxnOp::Scan { keys: self.range()? },
             GET => TxnOp::Get { key: self.key()? },
             LIST => {
                 let keys = self.range()?;

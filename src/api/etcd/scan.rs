@@ -1,0 +1,55 @@
+//! Checks before ranges are read: the client's rights, and whether they need another thread.
+
+use bitacora_types::{Key, KeyEntry};
+
+use super::call::Call;
+use super::proto::RangeRequest;
+use super::status::Status;
+use crate::api::common::auth::access::RequestedKeys;
+use crate::store::StateView;
+
+/// Ranges with more keys, or with more bytes of values, are read outside of the runtime's thread.
+pub(super) const INLINE_KEYS_MAX: usize = 1000;
+pub(super) const INLINE_MAX_BYTES: usize = 1 << 20;
+
+/// How many more keys and bytes may be read on the runtime's thread.
+pub(super) struct InlineLimit(Option<(usize, usize)>);
+
+impl InlineLimit {
+    /// A multiple of the usual limit.
+    pub(super) const fn times(factor: usize) -> Self {
+        Self(Some((factor * INLINE_KEYS_MAX, factor * INLINE_MAX_BYTES)))
+    }
+
+    /// Counts these keys, and stops at the limit.
+    pub(super) fn admits<'a>(
+        &mut self,
+        mut found: impl Iterator<Item = (&'a Key, &'a KeyEntry)>,
+    ) -> bool {
+        found.all(|(_, entry)| {
+            let length = entry.value().as_bytes().len();
+            self.0 =
+                self.0.and_then(|(keys, bytes)| keys.checked_sub(1).zip(bytes.checked_sub(length)));
+            self.0.is_some()
+        })
+    }
+}
+
+pub(super) fn can_read_inline(view: &StateView, ranges: &[RangeRequest]) -> bool {
+    let mut limit = InlineLimit::times(1);
+    ranges.iter().all(|range| match (range.key_range(), range.revision_index()) {
+        (Ok(range), None) => limit.admits(view.range(&range)),
+        // A longer range may have many keys that did not exist then.
+        (Ok(range), Some(at)) if range.single_key().is_some() && ranges.len() == 1 => {
+            limit.admits(view.range_at(at, &range).into_iter().flatten())
+        }
+        _ => false,
+    })
+}
+
+pub(super) fn check_rights(call: &Call, ranges: &[RangeRequest]) -> Result<(), Status> {
+    for range in ranges {
+        RequestedKeys(range.key_range()?).authorize_read(&call.access)?;
+    }
+    Ok(())
+}
