@@ -8,13 +8,13 @@ import base64
 import json
 import re
 import shlex
-import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cluster import Node, Process, eventually, fetch, free_ports
+from cluster import Node, eventually, fetch
+from etcd_grpc import Etcd
 
 # One command line each. `NAME=` before a line keeps the revision of its response, or the id of its
 # lease, for `$NAME` in later lines. What follows `<` is the standard input, with `;` for line ends;
@@ -340,19 +340,8 @@ def wait_until_healthy(url):
 
 @pytest.fixture(scope="module")
 def etcd(tools_env, workdir):
-    client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
-    command = [
-        shutil.which("etcd", path=tools_env["PATH"]),
-        f"--data-dir={workdir}/etcd",
-        f"--initial-cluster=default={peer}",
-        f"--listen-client-urls={client}",
-        f"--advertise-client-urls={client}",
-        f"--listen-peer-urls={peer}",
-        f"--initial-advertise-peer-urls={peer}",
-    ]
-    with Process(command, workdir / "etcd.log"):
-        wait_until_healthy(client)
-        yield Server(tools_env, client)
+    with Etcd(workdir, tools_env) as member:
+        yield Server(tools_env, member.url)
 
 
 @pytest.fixture(scope="module")
