@@ -268,7 +268,7 @@ def state(dashboard):
             )
         ],
         "s",
-        w=8,
+        w=6,
         empty="nothing applied in this range",
     )
     dashboard.graph(
@@ -277,7 +277,7 @@ def state(dashboard):
         "still being applied.",
         [Query(f"bitacora_keys{{{NODE}}}", "{{instance}}")],
         "short",
-        w=8,
+        w=6,
         decimals=0,
         soft_max=1,
     )
@@ -286,8 +286,22 @@ def state(dashboard):
         "Size of all keys and values. They are held in memory. The process needs additional memory.",
         [Query(f"bitacora_key_value_bytes{{{NODE}}}", "{{instance}}")],
         "bytes",
-        w=8,
+        w=6,
         soft_max=1024,
+    )
+    dashboard.graph(
+        "History age",
+        "How far back watches can resume and reads can go. Kubernetes needs five minutes. The history "
+        "gets shorter when keys and values leave it less memory.",
+        [
+            Query(
+                f"time() - (bitacora_history_start_timestamp_seconds{{{NODE}}} > 0)",
+                "{{instance}}",
+            )
+        ],
+        "s",
+        w=6,
+        empty="no changes yet",
     )
     dashboard.graph(
         "Log readers",
