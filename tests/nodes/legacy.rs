@@ -393,9 +393,9 @@ fn the_journal_records_the_range_that_a_snapshot_skipped_jo1() {
     cluster.nodes[2].kill();
     let leader = &cluster.nodes[0];
     eventually("the log is trimmed", WAIT_TIMEOUT, || {
-        // More than the history holds.
-        (0..150).for_each(|_| {
-            _ = leader.send(&put("/v1/kv/big", "v".repeat(200_000))).expect_status(200)
+        // The entries before the first snapshot take twice the memory of the history.
+        (0..110).for_each(|_| {
+            _ = leader.send(&put("/v1/kv/big", "v".repeat(400_000))).expect_status(200)
         });
         (leader.send(&get("/v1/log?from=20&limit=1")).status == 410).then_some(())
     });
