@@ -6,7 +6,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bitacora::api::etcd::proto::event::EventType;
 use bitacora::api::etcd::proto::watch_request::Request::{CreateRequest, ProgressRequest};
 use bitacora::api::etcd::proto::{
-    Empty, Event, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse,
+    Empty, Event, KeyValue, LeaseGrantResponse, LeaseRequest, WatchCreateRequest, WatchRequest,
+    WatchResponse,
 };
 use bitacora_types::LeaseId;
 use bitacora_verify::{Action, Change, Condition, Consistency, Outcome, VersionedValue};
@@ -111,25 +112,45 @@ pub fn watch_request(from: u64) -> Request<Bytes> {
     };
     let create = WatchRequest { request: Some(CreateRequest(create)) };
     let progress = WatchRequest { request: Some(ProgressRequest(Empty {})) };
+    stream_request("/v3/watch", [create, progress])
+}
+
+/// Renews leases in one gRPC stream.
+pub fn keep_alive_request(ids: &[i64]) -> Request<Bytes> {
+    let request = |id: &i64| LeaseRequest { id: *id, keys: false };
+    stream_request("/v3/lease/keepalive", ids.iter().map(request))
+}
+
+/// Whether the responses to [`keep_alive_request`] acknowledge this lease.
+pub fn is_renewed(frames: &[u8], id: i64) -> bool {
+    decode_stream(frames).any(|response: LeaseGrantResponse| response.id == id && response.ttl > 0)
+}
+
+fn stream_request(path: &str, messages: impl IntoIterator<Item = impl Message>) -> Request<Bytes> {
     let mut body = Vec::new();
-    for message in [create, progress] {
+    for message in messages {
         body.put_u8(0);
         body.put_u32(message.encoded_len().try_into().unwrap());
         message.encode(&mut body).unwrap();
     }
-    let request = Request::post("/v3/watch").version(Version::HTTP_2);
+    let request = Request::post(path).version(Version::HTTP_2);
     request.header(header::CONTENT_TYPE, "application/grpc").body(body.into()).unwrap()
 }
 
-/// The responses to a watch as lines of `GET /v1/watch`, without times. The watch began at `from`.
-pub fn to_watch_lines(mut frames: &[u8], from: u64) -> Bytes {
-    let mut out = String::new();
-    // The connection may have ended within a frame.
-    while let Some(([_, length @ ..], rest)) = frames.split_first_chunk::<5>()
-        && let Some((message, rest)) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)
-    {
+/// The connection may have ended within a frame.
+fn decode_stream<T: Message + Default>(mut frames: &[u8]) -> impl Iterator<Item = T> {
+    std::iter::from_fn(move || {
+        let ([_, length @ ..], rest) = frames.split_first_chunk::<5>()?;
+        let (message, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
         frames = rest;
-        let response = WatchResponse::decode(message).unwrap();
+        Some(T::decode(message).unwrap())
+    })
+}
+
+/// The responses to a watch as lines of `GET /v1/watch`, without times. The watch began at `from`.
+pub fn to_watch_lines(frames: &[u8], from: u64) -> Bytes {
+    let mut out = String::new();
+    for response in decode_stream::<WatchResponse>(frames) {
         let revision = |event: &Event| event.kv.as_ref().map(|key| key.mod_revision);
         for events in response.events.chunk_by(|one, other| revision(one) == revision(other)) {
             let changes: Vec<_> = events.iter().map(|event| change(event, from)).collect();

@@ -147,6 +147,15 @@ impl Host {
         }
     }
 
+    pub fn clock(&self) -> Arc<dyn Clock> {
+        Arc::new(SimClock {
+            start: self.started,
+            drift: self.drift,
+            wall_offset_ms: self.wall_offset_ms.clone(),
+            last_us: AtomicU64::new(0),
+        })
+    }
+
     pub fn jump_clock(&self, by_ms: i64) {
         self.wall_offset_ms.fetch_add(by_ms, Ordering::Relaxed);
     }
@@ -177,12 +186,7 @@ impl Host {
         let scope = SimulatedProcess::new(seed);
         scope.set_blocking_duration("snapshot-decode", self.plan.snapshot_decode_time);
         let os = Os {
-            clock: Arc::new(SimClock {
-                start: self.started,
-                drift: self.drift,
-                wall_offset_ms: self.wall_offset_ms.clone(),
-                last_us: AtomicU64::new(0),
-            }),
+            clock: self.clock(),
             disk: Arc::new(self.disk.clone()),
             random: Random::from_seed(derive_seed(seed, 1)),
         };

@@ -156,6 +156,11 @@ impl InvariantChecker {
         self.0.lock().unwrap().leaders.len() as u64
     }
 
+    /// The last index that any node has applied.
+    pub fn applied(&self) -> u64 {
+        self.0.lock().unwrap().applied
+    }
+
     pub fn rounds(&self) -> u64 {
         self.0.lock().unwrap().rounds
     }

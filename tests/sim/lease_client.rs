@@ -11,6 +11,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use crate::client::ClientContext;
+use crate::etcd;
 use crate::host::derive_seed;
 
 /// Maximum time until a cluster without faults removes a key that no client holds any more.
@@ -54,8 +55,9 @@ impl LeaseClient {
         let ttl = Duration::from_millis(self.random.random_range(1000..4000));
         let key = format!("/v1/kv/set-{:x}", self.rounds);
         let put = format!("{key}?ttl={}ms", ttl.as_millis());
+        let mut valid_until = Instant::now();
         for _ in 0..2 {
-            let valid_until = Instant::now() + ttl - ttl / DRIFT_DIVISOR;
+            valid_until = Instant::now() + ttl - ttl / DRIFT_DIVISOR;
             self.send_with_retry(Method::PUT, &put, "x".to_owned(), &[200]).await;
             let next = Instant::now() + Duration::from_millis(self.random.random_range(0..4000));
             while Instant::now() < next {
@@ -67,7 +69,7 @@ impl LeaseClient {
                 }
             }
         }
-        self.wait_for_expiry(&key).await;
+        self.wait_for_expiry(&key, valid_until).await;
         self.clients.net.count("keys_expired");
     }
 
@@ -86,9 +88,7 @@ impl LeaseClient {
             let pause = Duration::from_millis(self.random.random_range(0..1000));
             tokio::time::sleep(pause).await;
             let sent_at = Instant::now();
-            let path = format!("/v1/leases/{lease}/keepalive");
-            let alive = self.send_once(Method::POST, &path, String::new()).await;
-            if alive == Some(200) {
+            if self.keep_alive().await {
                 valid_until = sent_at + ttl - ttl / DRIFT_DIVISOR;
                 self.clients.net.count("leases_kept_alive");
             }
@@ -117,13 +117,29 @@ impl LeaseClient {
             }
             return;
         }
-        self.wait_for_expiry(&key).await;
+        self.wait_for_expiry(&key, valid_until).await;
         self.clients.net.count("leases_expired");
     }
 
-    /// Waits until a key has expired.
-    async fn wait_for_expiry(&mut self, key: &str) {
-        // During faults, each new leader restarts the TTL.
+    /// Renews the lease of this round. Returns whether that was acknowledged.
+    async fn keep_alive(&mut self) -> bool {
+        if self.random.random() {
+            let path = format!("/v1/leases/{:x}/keepalive", self.rounds);
+            return self.send_once(Method::POST, &path, String::new()).await == Some(200);
+        }
+        // The node serves them as one batch. The other lease has ended.
+        let id = i64::try_from(self.rounds).unwrap();
+        let node = self.random.random_range(0..self.clients.plan.nodes());
+        let response = self.clients.send_once(node, etcd::keep_alive_request(&[id - 1, id])).await;
+        let is_renewed =
+            response.is_some_and(|it| it.status == 200 && etcd::is_renewed(&it.body, id));
+        self.clients.net.count_many("leases_kept_alive_in_streams", is_renewed.into());
+        is_renewed
+    }
+
+    /// Waits until a key has expired, which must not be before `valid_until`.
+    async fn wait_for_expiry(&mut self, key: &str, valid_until: Instant) {
+        // During faults, a new leader may restart the TTL.
         let mut deadline: Option<Instant> = None;
         while self.send_with_retry(Method::GET, key, String::new(), &[200, 404]).await == 200 {
             if !*self.clients.running.borrow() {
@@ -133,7 +149,10 @@ impl LeaseClient {
                 self.report_violation(format!("{key} is still there after {EXPIRY_TIMEOUT:?}"));
                 return;
             }
-            tokio::time::sleep(Duration::from_millis(500)).await;
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        if Instant::now() < valid_until {
+            self.report_violation(format!("{key} expired too early"));
         }
     }
 

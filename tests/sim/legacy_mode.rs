@@ -50,7 +50,11 @@ impl Journal {
 
 impl Simulation {
     /// Runs until `condition` holds. False if it does not hold in time.
-    async fn wait_until(&mut self, timeout: Duration, condition: impl Fn(&Self) -> bool) -> bool {
+    pub async fn wait_until(
+        &mut self,
+        timeout: Duration,
+        condition: impl Fn(&Self) -> bool,
+    ) -> bool {
         let deadline = Instant::now() + timeout;
         while !condition(self) && Instant::now() < deadline {
             self.tick().await;

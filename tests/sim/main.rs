@@ -29,6 +29,7 @@ mod etcd;
 mod host;
 mod invariants;
 mod lease_client;
+mod lease_handover;
 mod legacy_mode;
 mod lock_client;
 mod log_reader;
@@ -36,6 +37,7 @@ mod net;
 mod operator;
 mod plan;
 mod quota_client;
+mod restore;
 mod run;
 mod secret_rotation;
 mod token_client;
@@ -60,7 +62,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 37] = [
+const REQUIRED_COUNTERS: [&str; 40] = [
     "accounts_reset",
     "changes_waited_for",
     "compactions",
@@ -77,13 +79,16 @@ const REQUIRED_COUNTERS: [&str; 37] = [
     "leadership_reclaimed",
     "keys_expired",
     "leases_expired",
+    "leases_handed_over",
     "leases_kept_alive",
+    "leases_kept_alive_in_streams",
     "locks_shared",
     "locks_taken",
     "log_entries_read",
     "log_trimmed",
     "logs_replayed",
     "past_reads",
+    "restores",
     "secrets_changed",
     "tokens_revoked",
     "transfers",

@@ -96,6 +96,8 @@ pub struct Simulation {
     pub rolled_back: Option<RaftId>,
     /// `None`: nodes and clients do not authenticate.
     pub secrets: Option<SecretRotation>,
+    /// Shared by all nodes.
+    metrics: Arc<Metrics>,
     violations: Vec<String>,
 }
 
@@ -103,26 +105,8 @@ pub struct Simulation {
 pub async fn run(plan: Plan) -> Report {
     let started = Instant::now();
     let plan = Arc::new(plan);
-    let checks = InvariantChecker::new(plan.nodes());
-    let net = Net::new(derive_seed(plan.seed, 0x6e65_7400), plan.network, &plan.urls(), &checks);
-    let metrics = Arc::new(Metrics::new());
-    let hosts = (0..plan.nodes()).map(|at| Host::new(at, &plan, &net, &metrics)).collect();
-    let random = StdRng::seed_from_u64(derive_seed(plan.seed, 0xfa17));
-    let mut run = Simulation {
-        plan: plan.clone(),
-        net: net.clone(),
-        checks,
-        hosts,
-        random,
-        scheduled: Vec::new(),
-        leaving: BTreeMap::new(),
-        lost_disk: None,
-        bit_flip: None,
-        disk_image: None,
-        rolled_back: None,
-        secrets: None,
-        violations: Vec::new(),
-    };
+    let mut run = Simulation::new(plan.clone());
+    let net = run.net.clone();
     let history = Arc::new(Mutex::new(History::default()));
     let (running, running_rx) = watch::channel(true);
     let clients = ClientContext {
@@ -158,6 +142,7 @@ pub async fn run(plan: Plan) -> Report {
     run.run_fault_phase().await;
     run.heal_all().await;
     running.send_replace(false);
+    let backup = run.take_backup();
     // Without a cluster that serves, the clients would wait for it forever.
     if run.wait_for_convergence(&client_scope, &clients).await {
         run.check_availability(&clients).await;
@@ -178,18 +163,21 @@ pub async fn run(plan: Plan) -> Report {
             run.check_journals(&clients).await;
             run.check_preferred_leader().await;
         }
+        run.check_lease_handover(&clients).await;
     }
     for at in 0..run.hosts.len() {
         run.kill_node(at, TearPolicy::Everything).await;
     }
     client_scope.kill();
+    if let Some(backup) = backup {
+        run.check_restores(&backup).await;
+    }
     let mut counts = net.counts();
-    counts.extend(from_metrics(&metrics));
+    counts.extend(from_metrics(&run.metrics));
     counts.insert("leaders", run.checks.leaders());
     counts.insert("invariant_checks", run.checks.rounds());
     counts.insert("membership_changes", run.checks.voter_changes());
-    let mut violations = run.checks.violations();
-    violations.append(&mut run.violations);
+    let mut violations = run.violations();
     violations.extend(clients.violations.lock().unwrap().drain(..));
     let (digest, trace) = net.digest();
     let history = std::mem::take(&mut *history.lock().unwrap());
@@ -214,6 +202,34 @@ fn from_metrics(metrics: &Metrics) -> BTreeMap<&'static str, u64> {
 }
 
 impl Simulation {
+    /// No node runs yet.
+    pub fn new(plan: Arc<Plan>) -> Self {
+        let checks = InvariantChecker::new(plan.nodes());
+        let net =
+            Net::new(derive_seed(plan.seed, 0x6e65_7400), plan.network, &plan.urls(), &checks);
+        let metrics = Arc::new(Metrics::new());
+        Self {
+            hosts: (0..plan.nodes()).map(|at| Host::new(at, &plan, &net, &metrics)).collect(),
+            random: StdRng::seed_from_u64(derive_seed(plan.seed, 0xfa17)),
+            plan,
+            net,
+            checks,
+            scheduled: Vec::new(),
+            leaving: BTreeMap::new(),
+            lost_disk: None,
+            bit_flip: None,
+            disk_image: None,
+            rolled_back: None,
+            secrets: None,
+            metrics,
+            violations: Vec::new(),
+        }
+    }
+
+    pub fn violations(&self) -> Vec<String> {
+        [self.checks.violations(), self.violations.clone()].concat()
+    }
+
     pub fn report_violation(&mut self, message: String) {
         self.net.record_event(&message);
         if self.violations.len() < 20 {
@@ -271,7 +287,7 @@ impl Simulation {
         leaders.max_by_key(|at| self.status(*at).map(|status| status.term))
     }
 
-    async fn bootstrap(&mut self) {
+    pub async fn bootstrap(&mut self) {
         (0..self.plan.initial_members).for_each(|at| self.start_node(at));
         let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
         while self.leader().is_none() {
