@@ -407,17 +407,14 @@ fn a_lease_expires_although_leadership_moves_more_often_than_its_ttl() {
         node.send(&put(format!("/v1/kv/{key}?lease={lease}"), "")).expect_status(200);
         lease
     });
-    let remaining_ms = || {
-        let lease = node.send(&get(format!("/v1/leases/{abandoned}")));
-        (lease.status != 404).then(|| lease.expect_status(200).field("left_ms").as_u64().unwrap())
-    };
     // One leader stays for a fifth of the TTL, and the next one hands over at once.
     for transfers in 0.. {
         assert!(transfers < 20, "each leader has reset the TTL");
-        let Some(start_ms) = remaining_ms() else { break };
-        eventually("a second has passed", WAIT_TIMEOUT, || {
-            node.send(&post(format!("/v1/leases/{renewed}/keepalive"), "")).expect_status(200);
-            remaining_ms().is_none_or(|now_ms| now_ms + 1000 < start_ms).then_some(())
+        if node.send(&get(format!("/v1/leases/{abandoned}"))).status == 404 {
+            break;
+        }
+        consistently("the other lease lives", Duration::from_secs(1), || {
+            node.send(&post(format!("/v1/leases/{renewed}/keepalive"), "")).status == 200
         });
         for _ in 0..2 {
             node.send(&post("/v1/cluster/transfer", "")).expect_status(200);
