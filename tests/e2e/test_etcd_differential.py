@@ -105,7 +105,9 @@ compare = st.one_of(
 def txn_request(depth):
     """A list has at most one nested transaction. With two, etcd lets one delete what the other one
     has put, which is a revision there and none here."""
-    requests = {"range": range_request, "put": put_request, "delete_range": delete_request}
+    # After a compaction, etcd refuses a negative revision here, against its own documentation.
+    ranges = range_request.filter(lambda it: it.get("revision") not in (-1, MIN))
+    requests = {"range": ranges, "put": put_request, "delete_range": delete_request}
     simple = st.one_of(st.fixed_dictionaries({f"request_{k}": v}) for k, v in requests.items())
     operations = st.lists(mostly(simple, {}), max_size=3)
     if depth:
