@@ -66,6 +66,7 @@ EMPTY = {
     "annotation Critical alert": "the cluster is never degraded for long enough",
     "Heartbeats missed or sent late B": "only if a leader was stalled for some heartbeats and stayed leader",
     "Log truncations A": "only if the killed leader had entries that nobody else had",
+    "Tenants over their share A": "nothing is scarce here; tests/nodes/tenants.rs checks the counter",
     "Telemetry exported and dropped B": "the collector keeps up",
     "Telemetry exported and dropped C": "standard error is a file",
 }
