@@ -283,8 +283,11 @@ def state(dashboard):
     )
     dashboard.graph(
         "Key and value size",
-        "Size of all keys and values. They are held in memory. The process needs additional memory.",
-        [Query(f"bitacora_key_value_bytes{{{NODE}}}", "{{instance}}")],
+        "Size of all keys and values, and of their history. Both are held in memory.",
+        [
+            Query(f"bitacora_key_value_bytes{{{NODE}}}", "{{instance}}"),
+            Query(f"bitacora_history_size_bytes{{{NODE}}}", "{{instance}} history"),
+        ],
         "bytes",
         w=6,
         soft_max=1024,
@@ -340,7 +343,7 @@ def requests(dashboard):
                     "bitacora_http_requests_total",
                     NODE,
                     "method, route",
-                    ',route!~"/replicate|/replicar|/vote|/pre-vote|/snapshot|/transfer-leader|/control"',
+                    ',route!~"/replicate|/replicar|/vote|/pre-vote|/snapshot|/transfer-leader|/read-index|/propose|/control"',
                 )
                 + " > 0",
                 "{{method}} {{route}}",

@@ -226,6 +226,10 @@ fn snapshots_match_the_golden_files() {
         assert_eq!(decoded.current(), state.current(), "{name}");
         assert_eq!(decoded.current().format(), state.current().format(), "{name}");
         assert_eq!(decoded_extra, extra, "{name}");
+        let is_valid = |bytes: &[u8]| {
+            snapshot::has_valid_checksum(bytes.chunks(7).map(|it| Ok(it.to_vec().into()))).unwrap()
+        };
+        assert!(is_valid(&golden) && !is_valid(&golden[1..]), "{name}");
     }
 }
 
@@ -244,7 +248,7 @@ fn decode_errors_identify_the_invalid_field() {
         decode_proposal(&bytes).unwrap_err()
     };
     assert_eq!(decode(&|bytes| bytes[0] = 7), UnsupportedFormat::TooOld.into());
-    assert_eq!(decode(&|bytes| bytes[1] = 13), DecodeError::UnknownKind(13));
+    assert_eq!(decode(&|bytes| bytes[1] = 99), DecodeError::UnknownKind(99));
     assert_eq!(decode(&|bytes| bytes[17] = 4), DecodeError::UnknownPrecondition(4));
     assert_eq!(decode(&|bytes| bytes.push(0)), DecodeError::TrailingBytes(1));
     let newer = decode(&|bytes| bytes[0] = 9).to_string();

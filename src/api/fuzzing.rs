@@ -19,6 +19,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
 use super::common::names::KV_PREFIX;
 use super::common::params::{self, Params};
+use super::common::proposals::messages::{self, Write, WriteResult};
 use super::http::admin::faults::FaultParser;
 use super::http::data::log_entry::LoggedTxn;
 use super::http::data::{put, txn};
@@ -39,7 +40,10 @@ pub(crate) fn fuzz_http_inputs(bytes: &[u8]) {
             headers(input);
             frame(input);
         }
-        3 => body(&Bytes::copy_from_slice(input)),
+        3 => {
+            body(&Bytes::copy_from_slice(input));
+            forwarded_writes(&Bytes::copy_from_slice(input));
+        }
         4 => fault(input),
         5 => {
             let read = || load::from_text(&text, []);
@@ -52,6 +56,15 @@ pub(crate) fn fuzz_http_inputs(bytes: &[u8]) {
         }
         7 => scalar_values(&text),
         _ => transaction(input),
+    }
+}
+
+fn forwarded_writes(body: &Bytes) {
+    if let Some(writes) = messages::decode::<Write>(body.clone()) {
+        assert_eq!(messages::decode(messages::encode(&writes)), Some(writes), "U1");
+    }
+    for result in messages::decode::<WriteResult>(body.clone()).unwrap_or_default() {
+        drop((result.clone().into_group(2), result.into_receipt(None)));
     }
 }
 

@@ -117,7 +117,7 @@ impl Store {
     /// Waits until all that was proposed so far is applied.
     async fn wait_until_log_applied(&self, deadline: Instant) {
         // A barrier passes through the same queue as proposals, so these are in the log after it.
-        let _ = self.inner.consensus.raft.read_barrier().await;
+        let _ = self.inner.consensus.raft.confirm_leadership().await;
         let _ = self.wait_until_applied(self.status().last.unwrap_or_default(), deadline).await;
     }
 }

@@ -490,6 +490,8 @@ mod tests {
             matched: None,
             lag_entries: 0,
             lag: Duration::ZERO,
+            lag_bytes: Some(0),
+            catch_up: None,
         };
         MemberReport {
             member: Arc::new(Member { node, name, client_url: url.clone(), url, is_voter: true }),

@@ -61,6 +61,11 @@ macro_rules! error_codes {
                 self.row().1
             }
 
+            /// The code with this word.
+            pub fn from_name(word: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|code| code.as_str() == word)
+            }
+
             /// The title. It is the same for all errors with this code.
             pub const fn title(self) -> &'static str {
                 self.row().2
@@ -211,6 +216,11 @@ pub enum StoreError {
         .applied.map_or_else(|| "none".to_owned(), |applied| applied.to_string())
     )]
     Behind { wanted: Index, applied: Option<Index> },
+    #[error(
+        "this node is {entries} entries behind the leader; try another node, or use \
+         consistency=stale if old data is good enough"
+    )]
+    Lagging { entries: u64 },
     /// This node's data is too old for a client that follows the log.
     #[error(
         "the data of this node is {} ms old: the node is cut off or behind, or there is no \
@@ -345,6 +355,7 @@ impl StoreError {
             Self::WriteIdConflict => (ErrorCode::OtherWrite, NotApplied, None),
             Self::WriteCancelled => (ErrorCode::WriteCancelled, NotApplied, None),
             Self::Stale { .. } => (ErrorCode::NotReady, NotApplied, None),
+            Self::Lagging { .. } => (ErrorCode::NotReady, NotApplied, Some(1000)),
             Self::BadAcks { .. } => (ErrorCode::BadAcks, NotApplied, None),
             Self::PreconditionFailed { .. } => (ErrorCode::PreconditionFailed, NotApplied, None),
             Self::LockTaken { .. } => (ErrorCode::LockTaken, NotApplied, None),

@@ -325,8 +325,8 @@ impl Store {
         Some((deadlines, view))
     }
 
-    /// Gives a lease its full TTL again. Call this on the leader, after [`Store::read_barrier`]
-    /// has confirmed that it still leads.
+    /// Gives a lease its full TTL again. Call this on the leader, after
+    /// [`Store::confirm_leadership`].
     ///
     /// # Errors
     /// [`StoreError::NoSuchLease`] if it has expired or was revoked, [`StoreError::NotAllowed`],

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use bitacora_state::command::txn::{
-    Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnKind, TxnOp,
+    Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnOp,
 };
 use bitacora_state::command::{Command, Principal};
 use bitacora_types::{Index, Key, KeyEntry, LeaseId, Value};
@@ -88,7 +88,7 @@ impl Store {
     /// in a task of its own: if the request is cancelled, the lease must still get its short TTL.
     ///
     /// # Errors
-    /// Those of [`Store::read_barrier`], [`Store::write`], [`Store::lock_queue`]
+    /// Those of [`Store::confirm_leadership`], [`Store::write`], [`Store::lock_queue`]
     /// and [`Store::keep_alive`].
     pub async fn join_lock_queue(
         &self,
@@ -97,7 +97,7 @@ impl Store {
     ) -> Result<(), StoreError> {
         let (key, lease) = (request.key()?, Some(request.lease));
         if request.ttl_ms.is_none() {
-            self.read_barrier(Consistency::Linearizable, options.deadline).await?;
+            self.confirm_leadership(options.deadline).await?;
             if self.get(&key, Consistency::Linearizable).value.is_some() {
                 return Ok(());
             }
@@ -110,11 +110,8 @@ impl Store {
         let grant = request.ttl_ms.map(|ttl_ms| TxnOp::Grant { lease, ttl_ms });
         let put = TxnOp::Put { key: key.clone(), value: request.value.clone(), lease };
         let then = grant.into_iter().chain([put]).collect();
-        self.write_txn(
-            Txn { kind: TxnKind::General, conditions: vec![is_new], then, otherwise: Vec::new() },
-            options,
-        )
-        .await?;
+        let txn = Txn { conditions: vec![is_new], then, ..Txn::default() };
+        self.write(&Command::Txn(txn), &options).await?;
         // If the client's node has died meanwhile, nobody calls `wait_for_lock`.
         if request.ttl_ms.is_some()
             && queue_position(&self.lock_queue(request.name.as_bytes())?, &key)
@@ -139,7 +136,7 @@ impl Store {
         let principal = request.principal.as_ref();
         loop {
             let leadership = self.leadership();
-            if let Err(error) = self.read_barrier(Consistency::Linearizable, deadline).await {
+            if let Err(error) = self.confirm_leadership(deadline).await {
                 // A busy leader still knows what the client waits for.
                 let is_busy = matches!(error, StoreError::ReadTimeout { .. })
                     && self.is_fresh(Some(self.leader_lease()));
@@ -209,19 +206,6 @@ impl Store {
         }
     }
 
-    /// Revokes the lease of a client that no longer waits.
-    ///
-    /// # Errors
-    /// Those of [`Store::write`].
-    pub async fn revoke_waiter_lease(
-        &self,
-        lease: LeaseId,
-        options: WriteOptions,
-    ) -> Result<(), StoreError> {
-        let revoke = TxnOp::Revoke { lease, granted: None };
-        self.write_txn(vec![revoke].into(), options).await
-    }
-
     /// Keeps the lease of a waiting client alive until that fails.
     async fn keep_waiter_alive(
         &self,
@@ -266,10 +250,6 @@ impl Store {
             }
             subscriber.resume(id, next);
         }
-    }
-
-    async fn write_txn(&self, txn: Txn, options: WriteOptions) -> Result<(), StoreError> {
-        self.write(&Command::Txn(txn), &options).await.map(drop)
     }
 }
 

@@ -17,6 +17,7 @@ mod leases;
 mod locks;
 mod members;
 mod read;
+mod retained;
 mod subscriptions;
 mod tokens;
 mod write;
@@ -44,13 +45,16 @@ pub use self::members::{
     TransferError,
 };
 pub use self::read::{Consistency, ListPage, LogPage, ReadOutput};
+pub use self::retained::RetainedValues;
 pub use self::subscriptions::{Subscriber, SubscriptionId, Topic};
-pub use self::write::{Acks, Receipt, WriteOptions, rejection_error};
+pub use self::write::{Acks, Receipt, VoterAck, WriteOptions, rejection_error};
 pub use bitacora_consensus::archive::backup::Backup;
 pub use bitacora_consensus::followers::{
-    DiskSpace, LogSync, SnapshotProgress, SpaceLevel, VoteRecord,
+    CatchUp, DiskSpace, LogSync, SnapshotProgress, SpaceLevel, VoteRecord,
 };
-pub use bitacora_consensus::raft::{Ack, Activity, EntryKind, LogEntry, WriteTimeline};
+pub use bitacora_consensus::raft::{
+    Ack, Activity, EntryKind, LogEntry, OutcomeCapture, WriteTimeline,
+};
 pub use bitacora_consensus::transcript::Event;
 pub use bitacora_consensus::{Member, Members, Role, Status};
 pub use bitacora_state::{KeyChange, StateView, Token};

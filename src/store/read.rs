@@ -8,16 +8,21 @@ use bitacora_state::command::txn::KeyRange;
 use bitacora_state::{KeyChange, Owner, StateView};
 use bitacora_types::{Index, Key, KeyEntry, Position, Term, WriteId};
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, timeout_at};
 
 use super::error::StoreError;
-use super::{LogEntry, Member, Store};
+use super::{LogEntry, Member, Route, Store};
 
 /// A page ends after this many bytes of values, even below its limit. As JSON they may be six times
-/// as large, and a node that forwards the page holds all of it in memory.
+/// as large.
 const PAGE_MAX_BYTES: usize = 1 << 20;
 /// Maximum bytes of a page of the log.
 const LOG_PAGE_MAX_BYTES: u64 = 256 << 10;
+
+/// Pauses before a read barrier is tried again.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(2);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(64);
 
 /// How many changes a watch scans before others may run.
 const CHANGES_SCAN_MAX: usize = 4096;
@@ -30,7 +35,7 @@ pub enum Consistency {
     Linearizable,
     /// The leader responds without contacting other nodes, if a majority has acknowledged it within
     /// the lease ([`Store::leader_lease`]). For that long there may be another leader that this one
-    /// does not know.
+    /// does not know. On any other node, the read is linearizable.
     Lease,
     /// This node responds from its own state. The response says how old that may be.
     Stale,
@@ -86,6 +91,15 @@ pub struct History {
     pub complete_from: Index,
 }
 
+fn read_index(round: Result<Result<Index, BarrierError>, Elapsed>) -> Result<Index, StoreError> {
+    let reason = || "no majority confirmed the leader within the timeout".to_owned();
+    round.map_err(|_| StoreError::ReadTimeout { reason: reason() })?.map_err(|error| match error {
+        BarrierError::NotLeader => StoreError::NotLeader,
+        BarrierError::NoQuorum => StoreError::NoQuorum,
+        BarrierError::Stopped(reason) => StoreError::Internal { reason },
+    })
+}
+
 fn page<'a>(keys: impl Iterator<Item = (&'a Key, &'a KeyEntry)>, limit: usize) -> ListPage {
     let mut page = ListPage::default();
     let mut bytes = 0_usize;
@@ -101,41 +115,67 @@ fn page<'a>(keys: impl Iterator<Item = (&'a Key, &'a KeyEntry)>, limit: usize) -
 }
 
 impl Store {
-    /// Waits until this node may serve a read with this consistency. For a linearizable read, call
-    /// this only if [`Store::route`] has returned [`super::Route::Local`].
+    /// Waits until this node may serve a read with this consistency, whichever node leads. Returns
+    /// the consistency that the read has, which may be stronger.
     ///
     /// # Errors
-    /// After [`StoreError::NotLeader`] the caller must route again, because leadership has changed.
+    /// [`StoreError::NoLeader`], [`StoreError::NoQuorum`] or [`StoreError::ReadTimeout`] at the
+    /// deadline. [`StoreError::Lagging`] if this node is too far behind the leader.
     pub async fn read_barrier(
         &self,
         wanted: Consistency,
         deadline: Instant,
-    ) -> Result<(), StoreError> {
-        let needs_barrier = match wanted {
-            Consistency::Linearizable => true,
-            Consistency::Lease => !self.is_fresh(Some(self.leader_lease())),
-            Consistency::Stale => false,
-        };
-        if needs_barrier { self.confirm_leadership(deadline).await } else { Ok(()) }
+    ) -> Result<Consistency, StoreError> {
+        if wanted == Consistency::Stale {
+            return Ok(wanted);
+        }
+        let mut pause = RETRY_DELAY_MIN;
+        loop {
+            let route = match self.try_route() {
+                Some(route) => route,
+                // Boxed: keeps the future of a request small.
+                None => Box::pin(self.route(deadline)).await?,
+            };
+            let has_lease = || self.is_fresh(Some(self.leader_lease()));
+            let passed = match route {
+                Route::Local if wanted == Consistency::Lease && has_lease() => return Ok(wanted),
+                Route::Local => self.confirm_leadership(deadline).await,
+                Route::Forward(leader) => Box::pin(self.apply_read_index(&leader, deadline)).await,
+            };
+            let may_change = matches!(passed, Err(StoreError::NotLeader | StoreError::NoQuorum));
+            if !may_change || Instant::now() + 2 * pause >= deadline {
+                return passed.map(|()| Consistency::Linearizable);
+            }
+            tokio::time::sleep(pause).await;
+            pause = RETRY_DELAY_MAX.min(2 * pause);
+        }
     }
 
+    /// Waits until a majority has confirmed that this node leads, and all that was acknowledged
+    /// before is applied. Call this only if [`Store::route`] has returned [`Route::Local`].
+    ///
+    /// # Errors
+    /// After [`StoreError::NotLeader`] the caller must route again, because leadership has changed.
     #[tracing::instrument(name = "raft.read_barrier", skip_all)]
-    async fn confirm_leadership(&self, deadline: Instant) -> Result<(), StoreError> {
+    pub async fn confirm_leadership(&self, deadline: Instant) -> Result<(), StoreError> {
         let started = Instant::now();
-        let barrier = self.inner.consensus.raft.read_barrier();
-        match tokio::time::timeout_at(deadline, barrier).await {
-            Ok(Ok(())) => {
-                self.inner.metrics.api.read_barrier_duration.observe(started.elapsed());
-                Ok(())
-            }
-            Ok(Err(BarrierError::NotLeader)) => Err(StoreError::NotLeader),
-            Ok(Err(BarrierError::NoQuorum(_))) => Err(StoreError::NoQuorum),
-            Ok(Err(BarrierError::Stopped(reason))) => Err(StoreError::Internal { reason }),
-            Err(_) => {
-                let reason = "no majority confirmed the leader within the timeout".to_owned();
-                Err(StoreError::ReadTimeout { reason })
-            }
-        }
+        read_index(timeout_at(deadline, self.inner.consensus.raft.confirm_leadership()).await)?;
+        self.inner.metrics.api.read_barrier_duration.observe(started.elapsed());
+        Ok(())
+    }
+
+    /// Gets a read index from the leader, and waits until it is applied here.
+    #[tracing::instrument(name = "raft.read_barrier", skip_all)]
+    async fn apply_read_index(&self, leader: &Member, deadline: Instant) -> Result<(), StoreError> {
+        let (started, raft) = (Instant::now(), &self.inner.consensus.raft);
+        let index = read_index(timeout_at(deadline, raft.request_read_index(leader)).await)?;
+        // The client should keep enough time to try another node.
+        let deadline = deadline.min(Instant::now() + self.leader_lease());
+        self.wait_until_applied(index, deadline).await.map_err(|_| StoreError::Lagging {
+            entries: index.next().get().saturating_sub(self.next_index().get()),
+        })?;
+        self.inner.metrics.api.read_barrier_duration.observe(started.elapsed());
+        Ok(())
     }
 
     /// Maximum age of this node's state; `None` if it was never up to date.
@@ -160,7 +200,7 @@ impl Store {
     ) -> Result<(), StoreError> {
         let mut applied = self.watch_applied();
         let grown = applied.wait_for(|applied| *applied >= Some(index));
-        if matches!(tokio::time::timeout_at(deadline, grown).await, Ok(Ok(_))) {
+        if matches!(timeout_at(deadline, grown).await, Ok(Ok(_))) {
             return Ok(());
         }
         Err(StoreError::Behind { wanted: index, applied: *self.watch_applied().borrow() })

@@ -7,17 +7,15 @@ use std::time::Duration;
 use bitacora_admission::Budget;
 use bitacora_consensus::error::ProposeError;
 use bitacora_consensus::raft::CommittedProposal;
-use bitacora_state::command::{
-    Command, Format, Operation, Outcome, Principal, Proposal, StateGrowth,
-};
+use bitacora_state::command::{Command, Format, Outcome, Principal, Proposal, StateGrowth};
 use bitacora_telemetry::metrics::WritePhase;
 use bitacora_telemetry::traces::TraceId;
 use bitacora_telemetry::{Span, TraceContext};
-use bitacora_types::{Position, TokenId};
+use bitacora_types::{Index, NodeName, Position, TokenId};
 use tokio::time::Instant;
 
 use super::error::{DiskShortage, StoreError};
-use super::{Ack, SpaceLevel, Store};
+use super::{Ack, OutcomeCapture, SpaceLevel, Store};
 
 /// When the state is full, keys with a lease may take this part of its limit in addition. Clients
 /// need locks and leases to free space.
@@ -60,11 +58,32 @@ pub struct Receipt {
     /// The write was applied before, and this request is a retry.
     pub is_duplicate: bool,
     /// One for each voter, ordered by name.
-    pub acks: Vec<Ack>,
+    pub acks: Vec<VoterAck>,
     /// The size of a majority.
     pub quorum: usize,
     /// The trace of the request.
     pub trace: Option<TraceId>,
+    /// The revision after the write. It is the index of the write if that has changed a key.
+    pub revision: Index,
+    /// For a transaction, the revision before it. Otherwise the same as `revision`.
+    pub previous_revision: Index,
+}
+
+/// Whether a voter has a write on disk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VoterAck {
+    /// The voter.
+    pub name: NodeName,
+    /// Whether it leads.
+    pub is_leader: bool,
+    /// Time from the proposal until the write was on its disk. `None`: not known yet.
+    pub latency: Option<Duration>,
+}
+
+impl From<Ack> for VoterAck {
+    fn from(Ack { member, is_leader, latency }: Ack) -> Self {
+        Self { name: member.name.clone(), is_leader, latency }
+    }
 }
 
 /// The error for a command that changed nothing.
@@ -165,25 +184,25 @@ impl Store {
         Err(StoreError::AcksMissing { receipt: Box::new(receipt) })
     }
 
-    /// Proposes operations in order, each as its own entry, and waits until a majority has them on
+    /// Proposes commands in order, each as its own entry, and waits until a majority has them on
     /// disk and they are applied, at most until `deadline`. Call this only if [`Store::route`] has
     /// returned [`super::Route::Local`].
     ///
     /// # Errors
-    /// An error of the whole call means that nothing happened. The error of a single operation
+    /// An error of the whole call means that nothing happened. The error of a single command
     /// means the same as in [`Store::write`].
     pub async fn write_each(
         &self,
-        operations: Vec<Operation>,
-        WriteOptions { budget, principal, deadline, .. }: WriteOptions,
+        commands: &[Command],
+        options: &WriteOptions,
     ) -> Result<Vec<Result<Position, StoreError>>, StoreError> {
-        let commands: Vec<Command> = operations.into_iter().map(Command::from).collect();
+        let (budget, principal, deadline) = (&options.budget, &options.principal, options.deadline);
         // If space is low, only deletes are accepted. A single put then refuses the whole group:
         // a client that moves keys must not lose them.
         commands.iter().try_for_each(|command| self.check_capacity(principal.as_ref(), command))?;
         let format = commands.iter().map(Command::format).max().unwrap_or_default();
         self.require_format(format, deadline).await?;
-        let admitted = self.admit(&budget, &commands, deadline).await?;
+        let admitted = self.admit(budget, commands, deadline).await?;
         let (wall_unix_ms, origin) = (self.inner.os.clock.wall_unix_ms(), &self.inner.me);
         let stamp = |command| Proposal {
             wall_unix_ms,
@@ -191,7 +210,7 @@ impl Store {
             principal: principal.clone(),
             command,
         };
-        let proposals = commands.into_iter().map(stamp);
+        let proposals = commands.iter().cloned().map(stamp);
         let decided = self.inner.consensus.propose_all(proposals, deadline).await;
         if decided.as_ref().map_or(true, |decided| decided.iter().all(Result::is_ok)) {
             admitted.finish();
@@ -204,11 +223,7 @@ impl Store {
     }
 
     /// A command of this node, with the token of the client that has requested it.
-    pub(super) fn build_proposal(
-        &self,
-        principal: Option<Principal>,
-        command: Command,
-    ) -> Proposal {
+    pub fn build_proposal(&self, principal: Option<Principal>, command: Command) -> Proposal {
         Proposal {
             wall_unix_ms: self.wall_unix_ms(),
             origin: self.inner.me.clone(),
@@ -238,18 +253,9 @@ impl Store {
         denied.map_or(Ok(()), |denied| Err(StoreError::NotAllowed(denied)))
     }
 
-    /// Whether the token of the client allows an operation.
-    ///
-    /// # Errors
-    /// [`StoreError::NotAllowed`].
-    pub fn check_operation_rights(
-        &self,
-        principal: Option<&Principal>,
-        operation: &Operation,
-    ) -> Result<(), StoreError> {
-        principal.map_or(Ok(()), |principal| {
-            self.check_rights(Some(principal), &Command::from(operation.clone()))
-        })
+    /// See [`OutcomeCapture`].
+    pub fn capture_outcome(&self) -> OutcomeCapture {
+        self.inner.consensus.raft.capture_outcome()
     }
 
     /// Makes sure that all members can read commands of this format (UP1).
@@ -347,6 +353,22 @@ impl Store {
     fn receipt(&self, committed: CommittedProposal, trace: Option<TraceId>) -> Receipt {
         let (acks, quorum) = self.inner.consensus.raft.voter_acks(&committed);
         let CommittedProposal { position, outcome, .. } = committed;
-        Receipt { position, outcome, is_duplicate: false, acks, quorum, trace }
+        let (acks, index) = (acks.into_iter().map(VoterAck::from).collect(), position.index);
+        // A transaction may have changed no key, or have undone its own change.
+        let is_put = matches!(outcome, Outcome::Put { .. });
+        let revision = if is_put { index } else { self.revision_at(index) };
+        let before = index.previous().filter(|_| matches!(outcome, Outcome::Txn(_)));
+        let previous_revision = before.map_or(revision, |at| self.revision_at(at).min(revision));
+        let is_duplicate = false;
+        Receipt {
+            position,
+            outcome,
+            is_duplicate,
+            acks,
+            quorum,
+            trace,
+            revision,
+            previous_revision,
+        }
     }
 }

@@ -68,7 +68,7 @@ LISTED = {
         "TestWatchFragmentEnable": "expected 10 events",
         "TestWatchFragmentEnableWithGRPCLimit": "expected 10 events",
     },
-    "expects that a learner refuses calls; ours forwards them": {
+    "expects that a learner refuses calls; ours serves them": {
         "TestBalancerSupportLearner": "expect Get request to learner to fail",
         "TestKVForLearner": "expect error, got nil",
     },

@@ -423,6 +423,25 @@ fn try_partial_download(node: &Node, upto: usize) -> Option<(usize, Vec<u8>)> {
 }
 
 #[test]
+fn a_backup_that_is_not_read_is_aborted_before_its_old_values_exceed_the_budget() {
+    let cluster = Cluster::start(1, &["--memory-max-bytes", "134217728"]);
+    let node = &cluster.nodes[0];
+    let fill = |byte| {
+        for key in 0..60 {
+            node.send(&put(format!("/v1/kv/{key}"), vec![byte; 500 << 10])).expect_status(200);
+        }
+    };
+    fill(b'a');
+    let mut stream = TcpStream::connect(("127.0.0.1", node.port)).unwrap();
+    stream.write_all(&get("/v1/backup").encode()).unwrap();
+    stream.read_exact(&mut [0; 1]).unwrap();
+    fill(b'b');
+    eventually("the backup is aborted", WAIT_TIMEOUT, || {
+        node.log_text().contains("backup_aborted").then_some(())
+    });
+}
+
+#[test]
 fn a_truncated_download_fails_verification_and_leaves_no_file() {
     let mut cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];

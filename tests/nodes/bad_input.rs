@@ -12,8 +12,15 @@ use support::cluster::{Cluster, Node};
 use support::http::{Connection, Request, Response, delete, get, post, put};
 use support::{WAIT_TIMEOUT, consistently, eventually};
 
-const PEER_ROUTES: [&str; 6] =
-    ["/replicate", "/heartbeat", "/vote", "/pre-vote", "/snapshot", "/transfer-leader"];
+const PEER_ROUTES: [&str; 7] = [
+    "/replicate",
+    "/heartbeat",
+    "/vote",
+    "/pre-vote",
+    "/snapshot",
+    "/transfer-leader",
+    "/read-index",
+];
 const LIMIT_KEY: usize = 4096;
 const LIMIT_VALUE: usize = 3 << 19;
 const LIMIT_BODY: usize = 3 << 20;
@@ -654,8 +661,10 @@ fn garbage_and_truncated_envelopes_are_refused_on_every_peer_route() {
                 }
             }
             for garbage in garbage() {
-                let response = connection.exchange(&post("/control", garbage)).unwrap();
-                assert_problem(&response, 400, "bad_peer_message");
+                for route in ["/control", "/propose"] {
+                    let response = connection.exchange(&post(route, garbage.clone())).unwrap();
+                    assert_problem(&response, 400, "bad_peer_message");
+                }
             }
         }
     });
@@ -707,7 +716,7 @@ fn forgeries() -> Vec<Vec<u8>> {
         voters,
         chunk,
         vote(u64::MAX, 7),
-        vec![1],
+        vec![1, 1],
         vec![2; 64],
         vec![0xff; 64],
         vec![1; 100_000],

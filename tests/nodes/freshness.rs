@@ -35,7 +35,7 @@ fn min_index_gives_read_your_writes_on_every_node() {
 }
 
 #[test]
-fn a_read_that_would_exceed_max_staleness_is_served_by_the_leader() {
+fn a_read_that_would_exceed_max_staleness_becomes_linearizable() {
     let mut cluster = Cluster::start_three();
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
     cluster.nodes[leader].send(&put("/v1/kv/k", "v")).expect_status(200);
@@ -53,10 +53,12 @@ fn a_read_that_would_exceed_max_staleness_is_served_by_the_leader() {
     let (node, consistency, _) = served_by("consistency=stale&max_staleness=1m");
     assert_eq!((&node, consistency.as_str()), (&names[1], "stale"));
     let (node, consistency, read) = served_by("consistency=stale&max_staleness=0ms");
-    assert_eq!((&node, consistency.as_str()), (&names[0], "linearizable"), "{read}");
+    assert_eq!((&node, consistency.as_str()), (&names[1], "linearizable"), "{read}");
     assert_eq!(read.header("bitacora-staleness-ms"), None);
-    let (node, consistency, read) = served_by("consistency=lease");
-    assert_eq!((&node, consistency.as_str()), (&names[0], "lease"));
+    let (node, consistency, _) = served_by("consistency=lease");
+    assert_eq!((&node, consistency.as_str()), (&names[1], "linearizable"));
+    let read = cluster.nodes[leader].send(&get("/v1/kv/k?consistency=lease")).expect_status(200);
+    assert_eq!(read.header("bitacora-consistency"), Some("lease"));
     // A majority has responded within the lease, which is as long as the upper election timeout.
     assert!(read.header_u64("bitacora-staleness-ms").unwrap() <= 6000, "{read}");
 

@@ -29,6 +29,7 @@ mod etcd_options;
 mod etcd_watches;
 mod failover;
 mod faults;
+mod followers;
 mod freshness;
 mod grpc;
 mod keys;

@@ -91,6 +91,7 @@ fn a_node_joins_is_promoted_automatically_and_exits_when_removed() {
     wait_for_voters(&cluster, &["node1", "node2", "node3", "node4"]);
     assert!(raft_id(&cluster, "node4") > 1 << 32, "an id that no initial member has");
     cluster.wait_all_caught_up();
+    assert!(cluster.nodes[new].log_text().matches("votes from now on").count() <= 1);
     let written =
         cluster.nodes[new].send(&put("/v1/kv/through/the/new", "one")).expect_status(200).json();
     assert_eq!((written["voters"].as_u64(), written["quorum"].as_u64()), (Some(4), Some(3)));

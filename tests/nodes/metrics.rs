@@ -93,7 +93,7 @@ fn a_leader_exports_every_metric_and_a_follower_all_but_the_per_peer_ones() {
 }
 
 #[test]
-fn requests_are_counted_on_the_node_that_decides_them() {
+fn requests_are_counted_on_the_node_that_receives_them() {
     let cluster = Cluster::start_three();
     send_all_request_kinds(&cluster, 1);
     let leader = &cluster.nodes[cluster.leader()];
@@ -101,12 +101,15 @@ fn requests_are_counted_on_the_node_that_decides_them() {
     let cpu: Vec<f64> = (0..5).map(|_| leader.metric("process_cpu_seconds_total", "")).collect();
     assert!(cpu.is_sorted_by(|one, next| one < next), "{cpu:?}");
     let metric = |name, label| value(leader, name, label);
-    assert_eq!(metric("writes_total", "op=\"put\",result=\"ok\""), 3.0);
-    assert_eq!(metric("writes_total", "op=\"put\",result=\"rejected\""), 3.0);
-    assert_eq!(metric("writes_total", "op=\"delete\",result=\"ok\""), 3.0);
-    assert_eq!(metric("write_bytes_total", ""), 3.0 * 5.0 + 3.0 * 17.0);
-    assert_eq!(metric("reads_total", "consistency=\"linearizable\",result=\"not_found\""), 3.0);
-    assert!(metric("read_barrier_duration_seconds_count", "") >= 9.0);
+    for node in &cluster.nodes {
+        let metric = |name, label| value(node, name, label);
+        assert_eq!(metric("writes_total", "op=\"put\",result=\"ok\""), 1.0);
+        assert_eq!(metric("writes_total", "op=\"put\",result=\"rejected\""), 1.0);
+        assert_eq!(metric("writes_total", "op=\"delete\",result=\"ok\""), 1.0);
+        assert_eq!(metric("write_bytes_total", ""), 5.0 + 17.0);
+        assert_eq!(metric("reads_total", "consistency=\"linearizable\",result=\"not_found\""), 1.0);
+        assert!(metric("read_barrier_duration_seconds_count", "") >= 3.0);
+    }
     assert_eq!(metric("proposals_pending", ""), 0.0);
     assert!(metric("http_received_bytes_total", "") > 1000.0);
     assert!(metric("http_sent_bytes_total", "") > 1000.0);
@@ -130,7 +133,7 @@ fn requests_are_counted_on_the_node_that_decides_them() {
         .iter()
         .map(|&position| {
             let node = &cluster.nodes[position];
-            assert!(value(node, "forwarded_requests_total", "result=\"ok\"") >= 6.0);
+            assert!(value(node, "forwarded_requests_total", "result=\"ok\"") >= 4.0);
             assert!(value(node, "read_staleness_seconds_count", "") >= 1.0);
             value(node, "raft_votes_total", "kind=\"vote\",result=\"granted\"")
         })

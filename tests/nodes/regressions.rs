@@ -682,8 +682,6 @@ fn a_list_of_values_that_grow_as_json_can_be_paged_through_a_follower() {
         let target = format!("/v1/kv?prefix=c/&limit=1000&timeout=30s&cursor={cursor}");
         let page =
             cluster.nodes[follower].send(&get(target).timeout(LONG_TIMEOUT)).expect_status(200);
-        // The leader served the read.
-        assert_eq!(page.header("bitacora-node"), Some(cluster.nodes[leader].name.as_str()));
         let page = page.json();
         let items = page["items"].as_array().unwrap();
         assert!(!items.is_empty(), "a page without anything");

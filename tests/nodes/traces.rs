@@ -55,7 +55,8 @@ fn one_write_is_one_tree_from_the_client_over_the_leader_to_every_followers_disk
 
     let is_complete = |spans: &[Span]| {
         named(spans, "wal.fsync").len() == 3
-            && named(spans, "PUT /v1/kv/{key}").len() == 2
+            && named(spans, "PUT /v1/kv/{key}").len() == 1
+            && named(spans, "POST /propose").len() == 1
             // For each follower, one span of the leader and one of the follower.
             && named(spans, "POST /replicate").len() == 4
             && named(spans, "raft.apply").len() == 3

@@ -122,12 +122,26 @@ pub struct ListedMember {
     /// `voter` or `learner`.
     pub role: String,
     pub lag_entries: Option<u64>,
+    /// Its progress, while it is behind.
+    pub catch_up: Option<CatchUp>,
     /// The time since it last acknowledged something to the leader.
     pub last_ack_ms: Option<f64>,
     /// Only in a diagnosis: whether it responds, and is the node that should be at this URL.
     pub answers: bool,
     /// Only in a diagnosis.
     pub report: Option<Report>,
+}
+
+/// The progress of a member that is behind.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct CatchUp {
+    /// `snapshot` or `log`.
+    pub phase: String,
+    /// How much of this phase is done.
+    pub percent: u64,
+    /// The estimated time until the end of this phase.
+    pub remaining_ms: Option<u64>,
 }
 
 /// The diagnosis of a cluster.

@@ -30,6 +30,17 @@ impl From<IpAddr> for Tenant {
     }
 }
 
+impl Tenant {
+    /// The tenant of clients that is displayed like this.
+    pub fn parse_client(text: &str) -> Option<Self> {
+        match text.split_once(':')? {
+            ("token", name) => name.parse().ok().map(Self::Token),
+            ("address", address) => address.parse::<IpAddr>().ok().map(Self::from),
+            _ => None,
+        }
+    }
+}
+
 impl fmt::Display for Tenant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -54,6 +65,20 @@ pub enum Class {
 }
 
 impl Class {
+    /// Its name between nodes.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::LongLived => "long_lived",
+            Self::Regular => "regular",
+            Self::Critical => "critical",
+        }
+    }
+
+    /// The class with this name.
+    pub fn from_name(name: &str) -> Option<Self> {
+        [Self::LongLived, Self::Regular, Self::Critical].into_iter().find(|it| it.as_str() == name)
+    }
+
     /// Up to which total this class may fill a pool.
     pub(crate) const fn limit(self, capacity: u64) -> u64 {
         match self {

@@ -180,7 +180,7 @@ fn format_members(cluster: &Cluster) -> String {
             member.url.clone(),
             member.role.clone(),
             if leads(&member.name) { "yes" } else { "" }.to_owned(),
-            or_dash(member.lag_entries),
+            crate::status::format_lag(member),
             or_dash(member.last_ack_ms.map(|ms| format!("{ms:.0} ms ago"))),
         ]
     };

@@ -2,7 +2,7 @@
 //!
 //! The nodes make the diagnosis that `status` shows ([`super::doctor`]).
 
-use bitacora_client::responses::{Diagnosis, ListedMember};
+use bitacora_client::responses::{CatchUp, Diagnosis, ListedMember};
 use bitacora_client::{Method, Request};
 
 use super::doctor;
@@ -94,12 +94,20 @@ fn row(node: &ListedMember, diagnosis: &Diagnosis) -> Vec<String> {
         or_dash(report.map(|report| report.term)),
         or_dash(report.and_then(|report| report.commit_index)),
         or_dash(report.and_then(|report| report.applied_index)),
-        or_dash(node.lag_entries),
+        format_lag(node),
         or_dash(node.last_ack_ms.map(|ms| format!("{ms:.0} ms ago"))),
         or_dash(report.and_then(|report| report.history_age_ms).map(format_age)),
         or_dash(report.and_then(|report| report.uptime_ms).map(format_age)),
         or_dash(report.and_then(|report| report.pid)),
     ]
+}
+
+/// The entries that a member lacks, and its progress if it is catching up.
+pub(crate) fn format_lag(member: &ListedMember) -> String {
+    let entries = or_dash(member.lag_entries);
+    let Some(CatchUp { phase, percent, remaining_ms }) = &member.catch_up else { return entries };
+    let left = remaining_ms.map(|ms| format!(", {} left", format_age(ms.max(1000))));
+    format!("{entries} ({phase} {percent}%{})", left.unwrap_or_default())
 }
 
 /// A duration in its largest unit.

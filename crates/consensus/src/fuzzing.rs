@@ -40,7 +40,7 @@ pub fn fuzz_messages(bytes: &[u8]) {
     let kind = byte(&mut input);
     let body = Bytes::copy_from_slice(input);
     match kind % 16 {
-        kind @ 0..11 => raft::check_message(kind, &body),
+        kind @ (0..11 | 15) => raft::check_message(kind, &body),
         11 => {
             let json = |request: &control::ControlRequest| serde_json::to_vec(request);
             check_round_trip(

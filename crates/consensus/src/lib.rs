@@ -232,6 +232,7 @@ impl Handler for Consensus {
                 Rpc::Vote | Rpc::PreVote => raft.handle_vote(from, rpc, body).await,
                 Rpc::Snapshot => raft.handle_snapshot_chunk(from, body).await,
                 Rpc::TransferLeader => raft.handle_transfer_leader(from, body).await,
+                Rpc::ReadIndex => raft.handle_read_index(body).await,
                 Rpc::Control => Err(Refusal::new(
                     RefusalReason::Malformed,
                     "a message of this kind has no envelope",

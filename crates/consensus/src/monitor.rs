@@ -78,6 +78,7 @@ impl Consensus {
         let view = self.raft.view();
         state.keys.set(view.len() as u64);
         state.key_value_bytes.set(view.key_bytes().saturating_add(view.value_bytes()));
+        state.history_size.set(view.history_bytes());
         state.history_start.set(view.history_start_unix_ms().unwrap_or_default() / 1000);
         state.size.set(self.raft.state_bytes());
         let incoming = self.raft.incoming_snapshot().unwrap_or_default();

@@ -64,19 +64,22 @@ pub enum Rpc {
     Snapshot,
     /// The leader asks the receiver to take over.
     TransferLeader,
+    /// A follower or a learner asks the leader for a read index.
+    ReadIndex,
     /// A control request (bootstrap, membership, disk space): the only message without an envelope.
     Control,
 }
 
 impl Rpc {
     /// Every kind.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Replicate,
         Self::Heartbeat,
         Self::Vote,
         Self::PreVote,
         Self::Snapshot,
         Self::TransferLeader,
+        Self::ReadIndex,
         Self::Control,
     ];
 
@@ -89,6 +92,7 @@ impl Rpc {
             Self::PreVote => "/pre-vote",
             Self::Snapshot => "/snapshot",
             Self::TransferLeader => "/transfer-leader",
+            Self::ReadIndex => "/read-index",
             Self::Control => "/control",
         }
     }
@@ -97,9 +101,12 @@ impl Rpc {
     pub const fn traffic_class(self) -> TrafficClass {
         match self {
             Self::Replicate => TrafficClass::Log,
-            Self::Heartbeat | Self::Vote | Self::PreVote | Self::TransferLeader | Self::Control => {
-                TrafficClass::Control
-            }
+            Self::Heartbeat
+            | Self::Vote
+            | Self::PreVote
+            | Self::TransferLeader
+            | Self::ReadIndex
+            | Self::Control => TrafficClass::Control,
             Self::Snapshot => TrafficClass::Snapshot,
         }
     }

@@ -200,6 +200,10 @@ impl ChangeHistory {
         self.list.iter()
     }
 
+    pub(super) fn estimated_bytes(&self) -> u64 {
+        self.bytes
+    }
+
     pub(super) fn evicted_bytes(&self) -> u64 {
         self.evicted_bytes
     }

@@ -39,6 +39,11 @@ impl StateView {
         self.changes.len()
     }
 
+    /// The memory of the history in bytes, without the values that keys still have.
+    pub fn history_bytes(&self) -> u64 {
+        self.changes.estimated_bytes()
+    }
+
     /// The memory of all changes that were evicted, in bytes. An older view keeps the difference
     /// allocated. The count starts again when a snapshot is loaded.
     pub fn history_evicted_bytes(&self) -> u64 {

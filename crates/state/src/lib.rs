@@ -189,7 +189,9 @@ impl State {
     fn execute_txn(&mut self, source: ChangeSource, txn: &Txn) -> Outcome {
         let before = self.current.clone();
         match txn::execute(&mut self.current, &before, source, txn) {
-            Ok(result) if txn.kind == TxnKind::General => Outcome::Txn(result),
+            Ok(result) if matches!(txn.kind, TxnKind::General | TxnKind::Tagged(_)) => {
+                Outcome::Txn(result)
+            }
             Ok(result) if result.succeeded => Outcome::Applied,
             Ok(_) => self.rejection(txn),
             Err(error) => {

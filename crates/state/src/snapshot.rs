@@ -127,6 +127,18 @@ pub fn encoded_len(view: &StateView, extra: &[u8]) -> u64 {
     fixed.chain(content).fold(FRAME_BYTES, u64::saturating_add)
 }
 
+/// Whether these chunks of a whole snapshot match the checksum at its end. Unlike [`decode`], this
+/// needs no memory for the state.
+///
+/// # Errors
+/// The first error of `chunks`.
+pub fn has_valid_checksum(mut chunks: impl Iterator<Item = io::Result<Bytes>>) -> io::Result<bool> {
+    /// The CRC-32C of any bytes that end with their own CRC-32C, in little endian.
+    const RESIDUE: u32 = 0x4867_4bc7;
+    let crc = chunks.try_fold(0, |crc, chunk| chunk.map(|it| crc32c::crc32c_append(crc, &it)))?;
+    Ok(crc == RESIDUE)
+}
+
 /// What follows the header of a snapshot.
 enum Section<'a> {
     Entry(&'a Key, &'a KeyEntry),

@@ -120,14 +120,15 @@ table! {
             "Writes in progress, including those that wait for admission or are forwarded to the \
              leader. A group of lines of a stream counts as one.";
         forwarded: Counter [OkOrError] = "bitacora_forwarded_requests_total"
-            "Requests that this node forwarded to the leader. `error`: the other node did not \
-             respond, or was not the leader.";
+            "Writes and other requests that this node forwarded to the leader. `error`: the other \
+             node did not respond, or was not the leader.";
         reads: Counter [ReadConsistency ReadResult] = "bitacora_reads_total"
             "Reads by consistency and result, counted on the node that served them.";
         read_duration: Histogram(Net) [ReadConsistency] = "bitacora_read_duration_seconds"
             "Time from receiving a read to its result.";
         read_barrier_duration: Histogram(Net) [] = "bitacora_read_barrier_duration_seconds"
-            "Time that a linearizable read waits until a majority has confirmed the leader.";
+            "Time that a linearizable read waits until a majority has confirmed the leader, and \
+             this node has applied the read index.";
         read_staleness: Histogram(Net) [] = "bitacora_read_staleness_seconds"
             "Maximum age of the state that a stale read has returned.";
         log_tails: Gauge [] = "bitacora_log_tails"
@@ -315,6 +316,8 @@ table! {
         max: Gauge [] = "bitacora_state_max_bytes"
             "The limit of this size: a quarter of `memory_max_bytes`. At the limit, the leader \
              refuses writes.";
+        history_size: Gauge [] = "bitacora_history_size_bytes"
+            "Memory of the history: its changes, and the values that they have replaced.";
         history_start: Gauge [] = "bitacora_history_start_timestamp_seconds"
             "Unix time of the oldest change that watches and historical reads can reach; 0 if \
              there is none.";

@@ -1,4 +1,4 @@
-# For clients: connects to any ready node. Followers forward requests to the leader.
+# For clients: connects to any ready node. Followers forward writes to the leader.
 apiVersion: v1
 kind: Service
 metadata:

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 use super::auth::audit::AuditLog;
 use super::auth::policy::AuthPolicy;
+use super::proposals::outbox::{Outbox, PendingWrite};
 use crate::store::Store;
 
 /// Shared state of the handlers. Each request gets a clone.
@@ -113,12 +114,10 @@ pub struct FaultInjector {
 #[derive(Default)]
 pub(crate) struct Caches {
     pub(crate) feeds: FeedCache,
-    /// This node knows all tokens that clients had at this time. The request that queries the
-    /// leader about an unknown token holds the lock meanwhile.
-    pub(crate) tokens_synced_at: tokio::sync::Mutex<Option<Instant>>,
     /// The newest write of an etcd client that this node has forwarded, and when it was
     /// acknowledged.
     pub(crate) forwarded_write: Mutex<Option<(Index, Instant)>>,
+    pub(crate) outbox: Outbox<PendingWrite>,
     pub(crate) audit: AuditLog,
     /// The newest activity of all members, and when it was complete. The task that queries the
     /// members holds the lock meanwhile.

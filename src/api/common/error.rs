@@ -5,10 +5,12 @@ use std::time::Duration;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_admission::Exhausted;
-use bitacora_peer::{Refusal, RefusalReason};
+use bitacora_peer::{PeerError, Refusal, RefusalReason};
+use bitacora_telemetry::Span;
 use bitacora_types::{NodeName, ValidationError, WriteId, whole_ms};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value as Json};
 use serde_with::skip_serializing_none;
 
 use super::fields::to_json;
@@ -80,6 +82,21 @@ pub(crate) struct Extensions {
     pub node: Option<NodeName>,
     pub leader: Option<Option<NodeName>>,
     pub trace_id: Option<String>,
+    /// Those of the fields above that the leader has set.
+    #[serde(flatten)]
+    #[schemars(skip)]
+    relayed: Map<String, Json>,
+}
+
+/// The problem document of another node.
+#[derive(Deserialize)]
+struct RelayedProblem {
+    code: String,
+    detail: String,
+    outcome: Option<String>,
+    retry_after_ms: Option<u64>,
+    #[serde(flatten)]
+    more: Map<String, Json>,
 }
 
 /// A node that lacks disk space.
@@ -201,6 +218,21 @@ impl ApiError {
         })
     }
 
+    /// The error in another node's problem document, without the fields that name that node. `None`
+    /// if the document is not valid.
+    pub(crate) fn from_problem_json(json: &[u8]) -> Option<Self> {
+        let mut problem: RelayedProblem = serde_json::from_slice(json).ok()?;
+        let mut error = Self::new(ErrorCode::from_name(&problem.code)?, problem.detail);
+        if let Some(outcome) = problem.outcome {
+            error.0.outcome = Some(*WriteOutcome::ALL.iter().find(|it| it.as_str() == outcome)?);
+        }
+        for own in ["type", "title", "status", "node", "leader", "trace_id"] {
+            problem.more.remove(own);
+        }
+        error.0.retry_after = problem.retry_after_ms.map(Duration::from_millis);
+        Some(error.with_extensions(|it| it.relayed = problem.more))
+    }
+
     /// The response headers, without the content type.
     pub(crate) fn headers(&self) -> HeaderMap {
         let mut headers = self.0.headers.clone();
@@ -239,7 +271,7 @@ fn disk_shortage((node, disk): &(NodeName, DiskSpace)) -> Shortage {
 
 impl From<StoreError> for ApiError {
     fn from(error: StoreError) -> Self {
-        // A redirect needs the leader's address, which only `forward` knows.
+        // A redirect needs the leader's address, which only `route` knows.
         let error = match error {
             StoreError::NotLeader => StoreError::NoLeader,
             error => error,
@@ -282,6 +314,7 @@ impl From<StoreError> for ApiError {
             | StoreError::BadAcks { .. }
             | StoreError::ReadTimeout { .. }
             | StoreError::Behind { .. }
+            | StoreError::Lagging { .. }
             | StoreError::Stale { .. }
             | StoreError::KeyNotFound
             | StoreError::StateFull { .. }
@@ -319,6 +352,30 @@ impl From<Refusal> for ApiError {
             RefusalReason::NotReady => ErrorCode::NotReady,
         };
         Self::new(code, refusal.detail)
+    }
+}
+
+/// Why sending a request to the leader has failed.
+#[derive(Debug, Clone)]
+pub(crate) enum SendError {
+    /// There is no response.
+    Peer(PeerError),
+    /// The error of the leader, or of this node before it has sent anything.
+    Api(ApiError),
+}
+
+impl SendError {
+    /// Marks the current span as failed if the leader has not responded.
+    pub(super) fn annotate_span(&self) {
+        if let Self::Peer(error) = self {
+            Span::current().set_error(error.to_string());
+        }
+    }
+}
+
+impl<T: Into<ApiError>> From<T> for SendError {
+    fn from(error: T) -> Self {
+        Self::Api(error.into())
     }
 }
 

@@ -1,105 +1,50 @@
-//! Finds the node that can serve a request: this node, or the leader, which gets it forwarded.
-//!
-//! A request waits for a leader until its deadline. It is sent again only if that is safe: it is a
-//! read or a write with an `Idempotency-Key`, no node has received it, or the node that received it
-//! reports that nothing happened.
+//! Sends HTTP requests to other nodes, for what only the leader knows: the deadlines of leases, the
+//! clocks and the progress of the members. Writes go as `proposals`, and reads of keys stay here.
 
 use std::borrow::Cow;
-use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use bitacora_admission::{Budget, Tenant};
+use bitacora_admission::Budget;
 use bitacora_peer::{HttpRequest, HttpResponse, PeerError};
-use bitacora_state::BYTES_PER_COST_UNIT;
-use bitacora_telemetry::metrics::OkOrError;
 use bitacora_telemetry::{Span, TraceContext};
-use bitacora_types::{Index, NodeUrl, RaftId};
+use bitacora_types::RaftId;
 use bytes::Bytes;
+use futures_util::TryFutureExt;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use tokio::time::Instant;
 
-use super::auth::access::Access;
 use super::budget::request_budget;
-use super::error::ApiError;
+use super::error::{ApiError, SendError};
 use super::names::{
-    ADDRESSEE, ERROR_CODE, FORWARDED_BY, FORWARDED_FOR, GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS,
-    IDEMPOTENCY_KEY_HEADER, INDEX, KEY_PATH_PREFIXES, PREFER, TRACEPARENT,
+    ADDRESSEE, ERROR_CODE, FORWARDED_BY, FORWARDED_CLASS, FORWARDED_FOR, GRPC_DETAILS,
+    GRPC_MESSAGE, GRPC_STATUS, LOCKS_PREFIX, TRACEPARENT,
 };
 use super::request_trace::trace_context;
+use super::route::{self, Retry, Routing};
 use crate::api::App;
-use crate::store::{
-    ErrorCode, Leadership, Member, Role, Route, StoreError, UNKNOWN_OUTCOME_ADVICE, WriteOutcome,
-    is_definitive_status,
-};
+use crate::store::{ErrorCode, Member, Role, StoreError, WriteOutcome};
 
-/// Pause before a retry when the leader could not be reached. It doubles each time, up to the
-/// maximum: many clients may be waiting.
-pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(20);
-const RETRY_DELAY_MAX: Duration = Duration::from_millis(320);
-/// Pause before a request is routed again because leadership has changed.
-const REROUTE_DELAY: Duration = Duration::from_millis(2);
-/// Path prefix of the routes that change the members.
-const MEMBERSHIP_PREFIX: &str = "/v1/cluster/";
 /// The leader gets a tenth less time than is left, within these limits, so that its response can
 /// arrive in time.
 const RESPONSE_MARGIN: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(250)];
-
-/// The work of a forwarded request, besides its body, and the memory of its connection.
-const FORWARD_COST: u64 = 4;
+/// The memory of a connection to the leader.
 const CONNECTION_BYTES: usize = 32 << 10;
-
-/// Errors of a node that does not lead. The node has then changed nothing.
-const NOT_LEADER_CODES: &[ErrorCode] = &[
-    ErrorCode::NoLeader,
-    ErrorCode::NotLeader,
-    ErrorCode::NotReady,
-    ErrorCode::ShuttingDown,
-    ErrorCode::WrongNode,
-];
-/// Errors of a leader that does not know a route of this node: it runs an older release.
-const UNKNOWN_ROUTE_CODES: &[ErrorCode] = &[ErrorCode::NoSuchRoute, ErrorCode::MethodNotAllowed];
+/// What to do after an administrative request whose response was lost.
+const LOST_CHANGE_ADVICE: &str =
+    "Look at GET /v1/cluster/members or GET /v1/tokens to see whether the change was made";
 
 /// Headers of a client's request that the leader needs.
-const FORWARDED_REQUEST_HEADERS: [HeaderName; 7] = [
-    IDEMPOTENCY_KEY_HEADER,
-    header::ACCEPT,
-    header::AUTHORIZATION,
-    header::CONTENT_TYPE,
-    header::IF_MATCH,
-    header::IF_NONE_MATCH,
-    PREFER,
-];
+const FORWARDED_REQUEST_HEADERS: [HeaderName; 3] =
+    [header::ACCEPT, header::AUTHORIZATION, header::CONTENT_TYPE];
 
 /// Headers of the leader's response that the client needs, besides those of bitacora.
-const FORWARDED_RESPONSE_HEADERS: [HeaderName; 8] = [
-    GRPC_STATUS,
-    GRPC_MESSAGE,
-    GRPC_DETAILS,
-    header::CONTENT_TYPE,
-    header::ETAG,
-    header::RETRY_AFTER,
-    header::VARY,
-    HeaderName::from_static("preference-applied"),
-];
-
-/// The head of a request that this node makes itself to serve the request of a client, with the
-/// client's token and budget.
-pub(crate) fn internal_request_head(method: Method, uri: &str, client: &Parts) -> Parts {
-    let (mut head, ()) = axum::http::Request::new(()).into_parts();
-    (head.method, head.uri) = (method, uri.parse().unwrap_or_default());
-    if let Some(token) = client.headers.get(header::AUTHORIZATION) {
-        head.headers.insert(header::AUTHORIZATION, token.clone());
-    }
-    if let Some(access) = client.extensions.get::<Access>() {
-        head.extensions.insert(access.clone());
-    }
-    head.extensions.insert(request_budget(&client.extensions));
-    head
-}
+const FORWARDED_RESPONSE_HEADERS: [HeaderName; 5] =
+    [GRPC_STATUS, GRPC_MESSAGE, GRPC_DETAILS, header::CONTENT_TYPE, header::RETRY_AFTER];
 
 /// A request that may have to go to the leader.
 pub(crate) struct Request<'a> {
@@ -112,8 +57,7 @@ pub(crate) struct Request<'a> {
     pub deadline: Instant,
     /// `forward=`.
     pub may_forward: bool,
-    /// Whether the leader may get this request twice without harm, although it is neither a read
-    /// nor a write with an id.
+    /// Whether the leader may get this request twice without harm, although it is no read.
     pub is_idempotent: bool,
     /// Whether it waits for a lock at the leader. Then it does not count as work in flight.
     pub is_lock_wait: bool,
@@ -139,16 +83,16 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Whether the leader may get this request twice.
-    fn may_retry(&self) -> bool {
-        self.is_idempotent
-            || self.method.is_safe()
-            || self.headers.contains_key(IDEMPOTENCY_KEY_HEADER)
-    }
-
-    /// Whether it is a write that may be sent again.
-    fn is_write_with_id(&self) -> bool {
-        !self.method.is_safe() && self.headers.contains_key(IDEMPOTENCY_KEY_HEADER)
+    fn routing(&self) -> Routing<'_> {
+        let may_retry = self.is_idempotent || self.method.is_safe();
+        Routing {
+            deadline: self.deadline,
+            budget: &self.budget,
+            redirect: (!self.may_forward).then_some(self.uri),
+            is_forwarded: self.headers.contains_key(FORWARDED_BY),
+            retry: if may_retry { Retry::Idempotent } else { Retry::Never(LOST_CHANGE_ADVICE) },
+            bytes: (!self.is_lock_wait).then_some(self.body.len()),
+        }
     }
 }
 
@@ -160,8 +104,7 @@ pub(crate) enum Served<T> {
     Forwarded(Response),
 }
 
-/// Serves a request on this node if it leads, otherwise forwards it to the leader. If leadership
-/// changes after routing and before anything happened, the request is routed again.
+/// Serves a request on this node if it leads, otherwise forwards it to the leader.
 pub(crate) async fn serve_or_forward<T, F>(
     app: &App,
     request: &Request<'_>,
@@ -170,205 +113,17 @@ pub(crate) async fn serve_or_forward<T, F>(
 where
     F: Future<Output = Result<T, StoreError>>,
 {
-    let mut response_lost = false;
-    let served = retry_until_served(app, request, &mut response_lost, serve).await;
-    served.map_err(|error| match error.write_outcome() {
-        Some(WriteOutcome::Applied) => error,
-        _ if response_lost && !is_definitive_status(error.code().status()) => {
-            error.with_outcome(WriteOutcome::Unknown)
-        }
-        _ => error,
-    })
+    let serve = || serve().map_ok(Served::Local);
+    let send = |leader| send(app, leader, request).map_ok(Served::Forwarded);
+    route::run_on_leader(app, &request.routing(), serve, send).await
 }
 
-async fn retry_until_served<T, F>(
-    app: &App,
-    request: &Request<'_>,
-    response_lost: &mut bool,
-    serve: impl Fn() -> F,
-) -> Result<Served<T>, ApiError>
-where
-    F: Future<Output = Result<T, StoreError>>,
-{
-    loop {
-        if let Served::Forwarded(response) = route_write(app, request, response_lost).await? {
-            return Ok(Served::Forwarded(response));
-        }
-        let done = serve().await;
-        let is_in_time = || Instant::now() + RETRY_DELAY < request.deadline;
-        match done {
-            Err(StoreError::NotLeader) if is_in_time() => tokio::time::sleep(REROUTE_DELAY).await,
-            Err(StoreError::NoQuorum) if is_in_time() => tokio::time::sleep(RETRY_DELAY).await,
-            done => return Ok(Served::Local(done?)),
-        }
-    }
-}
-
-/// Decides which node serves the request. If another node leads, forwards the request. Otherwise
-/// this node must serve it.
+/// Forwards a request if another node leads. Otherwise this node must serve it.
 pub(crate) async fn forward_unless_leader(
     app: &App,
     request: &Request<'_>,
 ) -> Result<Served<()>, ApiError> {
-    route_write(app, request, &mut false).await
-}
-
-/// Like `forward_unless_leader`. Sets `response_lost` if a leader may apply the write although its
-/// response was lost.
-async fn route_write(
-    app: &App,
-    request: &Request<'_>,
-    response_lost: &mut bool,
-) -> Result<Served<()>, ApiError> {
-    check_addressee(app, request.headers)?;
-    match app.store.try_route() {
-        Some(Route::Local) => Ok(Served::Local(())),
-        // Boxed: keeps this future, which a leader does not need, out of the size of every request.
-        _ => Box::pin(wait_and_forward(app, request, response_lost)).await,
-    }
-}
-
-/// Waits for a leader. If another node leads, forwards the request.
-async fn wait_and_forward(
-    app: &App,
-    request: &Request<'_>,
-    response_lost: &mut bool,
-) -> Result<Served<()>, ApiError> {
-    let mut wait = RETRY_DELAY;
-    loop {
-        let member = match app.store.route(request.deadline).await? {
-            Route::Local => return Ok(Served::Local(())),
-            Route::Forward(leader) => leader,
-        };
-        if !request.may_forward {
-            return Err(redirect_error(&app.auth.client_url(&member.client_url), request.uri));
-        }
-        if request.headers.contains_key(FORWARDED_BY) {
-            // The forwarding node has outdated information. Nothing happened, so it may route
-            // again.
-            return Err(StoreError::NoLeader.into());
-        }
-        let leadership = app.store.leadership();
-        let sent = send_with_permit(app, &member, &leadership, request, response_lost).await?;
-        let Some(sent) = sent else { continue };
-        let is_served =
-            sent.as_ref().is_ok_and(|response| !has_error_code(response, NOT_LEADER_CODES));
-        let result = if is_served { OkOrError::Ok } else { OkOrError::Error };
-        app.metrics.api.forwarded.increment(result);
-        match sent {
-            Ok(response) if has_error_code(&response, UNKNOWN_ROUTE_CODES) => {
-                return Err(not_upgraded_error(&member));
-            }
-            Ok(response) if *response_lost && !is_definitive_status(response.status) => {
-                let detail = format!("{} does not know the outcome of the write", member.url);
-                return Err(ApiError::new(ErrorCode::Timeout, detail));
-            }
-            Ok(response) if !has_error_code(&response, NOT_LEADER_CODES) => {
-                return Ok(Served::Forwarded(relay_response(response)));
-            }
-            Err(error) if !is_retryable(&error, request.may_retry()) => {
-                return Err(lost_response_error(request, &member.url, &error));
-            }
-            Err(PeerError::Broken(_)) => {
-                *response_lost |= request.is_write_with_id();
-                back_off(app, &leadership, request.deadline, &mut wait).await?;
-            }
-            Ok(_) | Err(_) => back_off(app, &leadership, request.deadline, &mut wait).await?,
-        }
-    }
-}
-
-/// Sends the request to the leader. `None` if leadership has changed and the request may be sent to
-/// the next leader.
-///
-/// Each of these requests has a connection of its own, so a tenant has a limited number in
-/// flight. A leader that hangs holds up no requests for the next one.
-async fn send_with_permit(
-    app: &App,
-    leader: &Member,
-    leadership: &Leadership,
-    request: &Request<'_>,
-    response_lost: &mut bool,
-) -> Result<Option<Result<HttpResponse, PeerError>>, ApiError> {
-    let now = Instant::now();
-    // A write that is sent at the last moment would only end with an unknown outcome.
-    let wait_until = now + request.deadline.saturating_duration_since(now) / 2;
-    let bytes = request.body.len() as u64;
-    let cost = if request.is_lock_wait { 0 } else { FORWARD_COST + bytes / BYTES_PER_COST_UNIT };
-    // Both branches are cancel-safe: a dropped `acquire_work` takes no permit.
-    let permit = tokio::select! {
-        biased;
-        permit = request.budget.acquire_work(cost, wait_until) => permit?,
-        true = app.store.wait_for_leader_change(leadership, wait_until) => return Ok(None),
-    };
-    let _connection = (request.budget.acquire_socket()?, request.budget.acquire(CONNECTION_BYTES)?);
-    // When leadership changes, permits become free. They are for requests to the next leader.
-    if app.store.leadership() != *leadership {
-        return Ok(None);
-    }
-    let mut sending = pin!(send(app, leader, request));
-    let moved = app.store.wait_for_leader_change(leadership, request.deadline);
-    match unless_leader_changes(sending.as_mut(), moved).await {
-        None if request.may_retry() => {
-            *response_lost |= request.is_write_with_id();
-            Ok(None)
-        }
-        None => {
-            drop(permit);
-            Ok(Some(sending.await))
-        }
-        sent => Ok(sent),
-    }
-}
-
-/// Waits a moment, or until leadership changes. An error if no time is left for another try.
-async fn back_off(
-    app: &App,
-    leadership: &Leadership,
-    deadline: Instant,
-    wait: &mut Duration,
-) -> Result<(), ApiError> {
-    if Instant::now() + RETRY_DELAY >= deadline {
-        return Err(StoreError::NoLeader.into());
-    }
-    app.store
-        .wait_for_leader_change(leadership, (Instant::now() + *wait).min(deadline - RETRY_DELAY))
-        .await;
-    *wait = wait.saturating_mul(2).min(RETRY_DELAY_MAX);
-    Ok(())
-}
-
-fn not_upgraded_error(leader: &Member) -> ApiError {
-    StoreError::NotUpgraded { old: vec![leader.name.clone()], unknown: Vec::new() }.into()
-}
-
-/// Returns the result of `sending`; `None` if leadership changes first.
-///
-/// If the time of `moved` runs out, `sending` is still awaited and ends by its own timeout. This
-/// timeout needs a runtime that polls its timers. After this node was suspended, a caller that
-/// tried again at once would loop without ever letting the runtime do that.
-async fn unless_leader_changes<T>(
-    sending: impl Future<Output = T>,
-    moved: impl Future<Output = bool>,
-) -> Option<T> {
-    let mut sending = pin!(sending);
-    // Cancel-safe: `sending` is awaited below, unless its result is no longer needed.
-    tokio::select! {
-        biased;
-        sent = sending.as_mut() => return Some(sent),
-        is_moved = moved => if is_moved { return None },
-    }
-    Some(sending.await)
-}
-
-/// Whether the request may be sent again after this error: no node has received it, or the leader
-/// may get it twice.
-fn is_retryable(error: &PeerError, is_idempotent: bool) -> bool {
-    match error {
-        PeerError::Unreachable(_) => true,
-        PeerError::Broken(_) => is_idempotent,
-        PeerError::Timeout(_) | PeerError::Refused { .. } => false,
-    }
+    serve_or_forward(app, request, || std::future::ready(Ok(()))).await
 }
 
 /// The leader's response to a `GET` about the cluster. `None` if this node leads or the leader does
@@ -405,11 +160,6 @@ pub(crate) async fn send_to_member(
     app.proxy.send_bypassing_faults(&member.url, request, timeout).await
 }
 
-/// The index of the state from which the leader has responded.
-pub(crate) fn response_index(response: &Response) -> Option<Index> {
-    response.headers().get(INDEX)?.to_str().ok()?.parse().ok().map(Index::new)
-}
-
 fn addressee(app: &App, node: RaftId) -> String {
     format!("{}/{}", app.store.identity().cluster, node.get())
 }
@@ -429,37 +179,47 @@ pub(crate) fn check_addressee(app: &App, headers: &HeaderMap) -> Result<(), ApiE
     Err(ApiError::new(ErrorCode::WrongNode, detail).with_outcome(WriteOutcome::NotApplied))
 }
 
-fn redirect_error(leader: &str, uri: &Uri) -> ApiError {
-    let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    let location = format!("{leader}{path}");
-    let detail = format!("this node does not lead; send the request to the leader at {leader}");
-    ApiError::new(ErrorCode::NotLeader, detail).with_header(header::LOCATION, &location)
+/// The time that the leader gets for a request with this deadline.
+pub(super) fn leader_timeout(deadline: Instant) -> Duration {
+    let (remaining, [min, max]) =
+        (deadline.saturating_duration_since(Instant::now()), RESPONSE_MARGIN);
+    remaining.saturating_sub((remaining / 10).clamp(min, max)).max(Duration::from_millis(1))
 }
 
-/// The request was sent, but its response was lost.
-fn lost_response_error(request: &Request<'_>, leader: &NodeUrl, error: &PeerError) -> ApiError {
-    let detail = format!(
-        "the request was sent to the leader at {leader}, but the response was lost: {error}"
-    );
-    if request.may_retry() {
-        let detail = format!("{detail}; it is safe to send the request again");
-        let error = ApiError::new(ErrorCode::Timeout, detail);
-        let is_read = !request.is_write_with_id();
-        return if is_read { error } else { error.with_outcome(WriteOutcome::Unknown) };
-    }
-    let next = if request.uri.path().starts_with(MEMBERSHIP_PREFIX) {
-        "Look at GET /v1/cluster/members to see whether the change was made"
-    } else {
-        UNKNOWN_OUTCOME_ADVICE
-    };
-    ApiError::new(ErrorCode::Timeout, format!("{detail}. {next}"))
-        .with_outcome(WriteOutcome::Unknown)
+/// The trace context for the leader. If this node does not record the request, that of the client.
+pub(super) fn traceparent(client: Option<TraceContext>) -> Option<String> {
+    Span::current().context().or(client).map(TraceContext::header)
 }
 
-/// Whether the other node has responded with one of these errors.
-fn has_error_code(response: &HttpResponse, codes: &[ErrorCode]) -> bool {
+/// Sends a request to the leader on behalf of the tenant of `budget`. The leader admits it as one
+/// of that tenant.
+///
+/// # Errors
+/// Also if the node does not lead, or runs an older release.
+pub(super) async fn send_as_tenant(
+    app: &App,
+    leader: &Member,
+    (mut request, budget): (HttpRequest, &Budget),
+    deadline: Instant,
+) -> Result<HttpResponse, SendError> {
+    let _connection = (budget.acquire_socket()?, budget.acquire(CONNECTION_BYTES)?);
+    let texts =
+        [(ADDRESSEE, addressee(app, leader.node)), (FORWARDED_FOR, budget.tenant().to_string())];
+    let texts = texts.into_iter().filter_map(|(name, text)| Some((name, text.try_into().ok()?)));
+    request.headers.extend(texts.collect::<Vec<(_, HeaderValue)>>());
+    request.headers.insert(FORWARDED_BY, app.node_info.name_header.clone());
+    request.headers.insert(FORWARDED_CLASS, HeaderValue::from_static(budget.class().as_str()));
+    let timeout = deadline.saturating_duration_since(Instant::now());
+    let response = app.proxy.send(&leader.url, request, timeout).await.map_err(SendError::Peer)?;
     let code = response.headers.get(ERROR_CODE).and_then(|code| code.to_str().ok());
-    codes.iter().any(|known| code == Some(known.as_str()))
+    match code.and_then(ErrorCode::from_name) {
+        Some(code) if route::is_not_leader(code) => Err(StoreError::NoLeader.into()),
+        Some(ErrorCode::NoSuchRoute | ErrorCode::MethodNotAllowed) => {
+            let old = vec![leader.name.clone()];
+            Err(StoreError::NotUpgraded { old, unknown: Vec::new() }.into())
+        }
+        _ => Ok(response),
+    }
 }
 
 #[tracing::instrument(
@@ -468,51 +228,33 @@ fn has_error_code(response: &HttpResponse, codes: &[ErrorCode]) -> bool {
     fields(
         otel.kind = "client",
         http.request.method = %request.method,
-        server.address = %member.url,
+        server.address = %leader.url,
     )
 )]
 async fn send(
     app: &App,
-    member: &Member,
+    leader: Arc<Member>,
     request: &Request<'_>,
-) -> Result<HttpResponse, PeerError> {
-    let leader = &member.url;
-    let remaining = request.deadline.saturating_duration_since(Instant::now());
+) -> Result<Response, SendError> {
     let mut headers = HeaderMap::new();
     for name in FORWARDED_REQUEST_HEADERS {
         for value in request.headers.get_all(&name) {
             headers.append(name.clone(), value.clone());
         }
     }
-    headers.insert(FORWARDED_BY, app.node_info.name_header.clone());
-    if let Ok(addressee) = HeaderValue::from_str(&addressee(app, member.node)) {
-        headers.insert(ADDRESSEE, addressee);
-    }
-    if let Tenant::Address(client) = request.budget.tenant()
-        && let Ok(client) = HeaderValue::try_from(client.to_string())
-    {
-        headers.insert(FORWARDED_FOR, client);
-    }
-    let span = Span::current();
-    // If this node does not record the request, the leader still gets the client's trace context.
-    let trace = span.context().or(request.trace).map(TraceContext::header);
-    if let Some(Ok(trace)) = trace.map(|trace| HeaderValue::from_str(&trace)) {
+    if let Some(Ok(trace)) = traceparent(request.trace).map(HeaderValue::try_from) {
         headers.insert(TRACEPARENT, trace);
     }
-    let [min, max] = RESPONSE_MARGIN;
-    let margin = (remaining / 10).clamp(min, max);
     let forwarded = HttpRequest {
         method: request.method.clone(),
-        path_and_query: with_timeout(request.uri, remaining.saturating_sub(margin)),
+        path_and_query: with_timeout(request.uri, leader_timeout(request.deadline)),
         headers,
         body: request.body.clone(),
     };
-    let response = app.proxy.send(leader, forwarded, remaining).await;
-    match &response {
-        Ok(response) => span.set_attribute("http.response.status_code", u64::from(response.status)),
-        Err(error) => span.set_error(error.to_string()),
-    }
-    response
+    let sent = send_as_tenant(app, &leader, (forwarded, &request.budget), request.deadline).await;
+    let response = sent.inspect_err(SendError::annotate_span)?;
+    Span::current().set_attribute("http.response.status_code", u64::from(response.status));
+    Ok(relay_response(response))
 }
 
 /// The path and query, with the time that is left as `timeout=`.
@@ -528,15 +270,12 @@ fn with_timeout(uri: &Uri, remaining: Duration) -> String {
     format!("{}?{}", encode_key_in_path(uri.path()), query.join("&"))
 }
 
-/// The path with its key percent-encoded. HTTP clients resolve `.` and `..` between slashes, which
-/// would change the key.
+/// The path with the name of its lock percent-encoded. HTTP clients resolve `.` and `..` between
+/// slashes, which would change the name.
 fn encode_key_in_path(path: &str) -> Cow<'_, str> {
-    let Some(before) = KEY_PATH_PREFIXES.iter().find(|before| path.starts_with(**before)) else {
-        return path.into();
-    };
-    let key = path.strip_prefix(before).unwrap_or_default();
+    let Some(key) = path.strip_prefix(LOCKS_PREFIX) else { return path.into() };
     let key: Vec<u8> = percent_decode_str(key).collect();
-    format!("{before}{}", percent_encode(&key, NON_ALPHANUMERIC)).into()
+    format!("{LOCKS_PREFIX}{}", percent_encode(&key, NON_ALPHANUMERIC)).into()
 }
 
 /// The response of another node, for the client.
@@ -558,22 +297,14 @@ pub(crate) fn relay_response(upstream: HttpResponse) -> Response {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn timed_out_read_is_not_retried() {
-        let late = async {
-            tokio::task::yield_now().await;
-            "timed out"
-        };
-        assert_eq!(unless_leader_changes(late, async { false }).await, Some("timed out"));
-        assert_eq!(unless_leader_changes(std::future::pending::<()>(), async { true }).await, None);
-        assert_eq!(unless_leader_changes(async { 7 }, async { true }).await, Some(7));
-    }
-
     #[test]
     fn forwarded_key_is_not_path_normalized() {
         for (key, sent) in [("a/../b", "a%2F%2E%2E%2Fb"), ("x%5Cz", "x%5Cz"), ("%2e%2E", "%2E%2E")]
         {
-            assert_eq!(encode_key_in_path(&format!("/v1/kv/{key}")), format!("/v1/kv/{sent}"));
+            assert_eq!(
+                encode_key_in_path(&format!("/v1/locks/{key}")),
+                format!("/v1/locks/{sent}")
+            );
         }
         assert_eq!(encode_key_in_path("/v1/kv"), "/v1/kv");
     }

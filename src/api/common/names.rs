@@ -8,9 +8,6 @@ pub(crate) const KV_PREFIX: &str = "/v1/kv/";
 /// Path prefix of the histories of keys.
 pub(crate) const HISTORY_PREFIX: &str = "/v1/history/";
 
-/// The prefixes of all paths that end with a key.
-pub(crate) const KEY_PATH_PREFIXES: &[&str] = &[KV_PREFIX, HISTORY_PREFIX, LOCKS_PREFIX];
-
 /// Path prefix of etcd's API.
 pub(crate) const ETCD_PREFIX: &str = "/v3/";
 /// The media type of gRPC. Clients may add the format of the messages.
@@ -21,6 +18,9 @@ pub(crate) const LEASES_PREFIX: &str = "/v1/leases/";
 
 /// Path prefix of the locks.
 pub(crate) const LOCKS_PREFIX: &str = "/v1/locks/";
+
+/// The path at which the leader takes the writes of other nodes.
+pub(crate) const PROPOSE_PATH: &str = "/propose";
 
 /// The legacy API's name for the path `/replicate`.
 pub(crate) const LEGACY_REPLICATE_PATH: &str = "/replicar";
@@ -45,7 +45,9 @@ pub(crate) const ERROR_CODE: HeaderName = HeaderName::from_static("bitacora-erro
 /// Of a forwarded request: the name of the forwarding node. A forwarded request is not forwarded
 /// again.
 pub(crate) const FORWARDED_BY: HeaderName = HeaderName::from_static("bitacora-forwarded");
-/// Of a forwarded request without a token: the address of its client.
+/// Of a forwarded request: its priority.
+pub(crate) const FORWARDED_CLASS: HeaderName = HeaderName::from_static("bitacora-forwarded-class");
+/// Of a forwarded request: its tenant.
 pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("bitacora-forwarded-for");
 /// Of a forwarded request: the cluster and the raft id of the node that it is for. Another node may
 /// have this address by now.

@@ -17,8 +17,20 @@ use super::forward::{self, Served};
 use super::names::INDEX;
 use crate::api::App;
 use crate::store::{Consistency, ReadOutput, Store, StoreError};
+
 const CONSISTENCY_HEADER: HeaderName = HeaderName::from_static("bitacora-consistency");
 const STALENESS_HEADER: HeaderName = HeaderName::from_static("bitacora-staleness-ms");
+
+/// Waits until this node may serve a read. The token may have become invalid before that.
+pub(crate) async fn barrier(
+    app: &App,
+    access: &Access,
+    consistency: Consistency,
+    deadline: Instant,
+) -> Result<(), StoreError> {
+    app.store.read_barrier(consistency, deadline).await?;
+    access.revalidate(app)
+}
 
 /// Calls `read` after a majority has confirmed that this node leads, or forwards the request.
 pub(crate) async fn read_or_forward<T>(
@@ -28,7 +40,7 @@ pub(crate) async fn read_or_forward<T>(
     read: impl Fn() -> Result<T, StoreError>,
 ) -> Result<Served<T>, ApiError> {
     let serve = async || {
-        app.store.read_barrier(Consistency::Linearizable, request.deadline).await?;
+        app.store.confirm_leadership(request.deadline).await?;
         access.revalidate(app)?;
         read()
     };

@@ -14,7 +14,7 @@ use serde_with::skip_serializing_none;
 
 use super::fields::{self, Item, item, to_json};
 use super::names::{INDEX, TERM};
-use crate::store::{Ack, Member, Receipt, Role};
+use crate::store::{Receipt, Role, VoterAck};
 
 /// Size of the buffer. A receipt of five nodes is shorter.
 const BUFFER_CAPACITY: usize = 512;
@@ -129,9 +129,9 @@ impl From<&Outcome> for Effect {
 
 impl AckJson {
     /// An acknowledgement without times.
-    pub(crate) fn new(member: &Member, is_leader: bool, is_durable: bool) -> Self {
+    pub(crate) fn new(name: &NodeName, is_leader: bool, is_durable: bool) -> Self {
         Self {
-            node: member.name.clone(),
+            node: name.clone(),
             role: if is_leader { Role::Leader } else { Role::Follower },
             state: if is_durable { AckState::Durable } else { AckState::Pending },
             ms: None,
@@ -140,11 +140,11 @@ impl AckJson {
     }
 }
 
-impl From<&Ack> for AckJson {
-    fn from(ack: &Ack) -> Self {
+impl From<&VoterAck> for AckJson {
+    fn from(ack: &VoterAck) -> Self {
         Self {
             ms: ack.latency.map(rounded_ms),
-            ..Self::new(&ack.member, ack.is_leader, ack.latency.is_some())
+            ..Self::new(&ack.name, ack.is_leader, ack.latency.is_some())
         }
     }
 }

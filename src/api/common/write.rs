@@ -1,53 +1,73 @@
 //! The path of a write in both APIs: admits it, proposes or forwards it, and counts its result.
 
+use axum::http::Uri;
 use bitacora_admission::{Budget, Exhausted, Permit};
 use bitacora_state::command::Command;
 use bitacora_telemetry::TraceContext;
 use bitacora_telemetry::metrics::{WriteOp, WriteResult};
+use bitacora_types::Position;
+use futures_util::TryFutureExt;
 use tokio::time::Instant;
 
-use super::auth::access::Access;
 use super::error::ApiError;
-use super::forward::{self, Served};
 use super::on_drop::OnDrop;
-use super::params;
+use super::proposals;
+use super::route::{self, Retry, Routing};
 use crate::api::App;
-use crate::store::{Acks, ErrorCode, Event, Receipt, WriteOptions, WriteOutcome};
+use crate::store::{ErrorCode, Event, Receipt, StoreError, WriteOptions, WriteOutcome};
 
 /// Memory of a condition or an operation, in all its copies and without its key and value.
 const ELEMENT_BYTES: usize = 512;
+/// The same for a command of a group.
+const GROUP_COMMAND_BYTES: usize = 256;
 
-/// The receipt of a write, the response of the leader, or an error.
-pub(crate) type ServedWrite = Result<Served<Receipt>, ApiError>;
-
-/// Performs the command of a request, or forwards the request to the leader.
+/// Performs the command of a client's request, whose body has `bytes` bytes. With `redirect`, only
+/// if this node leads.
 pub(crate) async fn submit(
     app: &App,
-    request: &forward::Request<'_>,
-    access: &Access,
+    (command, bytes): (&Command, usize),
+    options: &WriteOptions,
+    redirect: Option<&Uri>,
+) -> Result<Receipt, ApiError> {
+    let id = if let Command::Idempotent { id, .. } = command { Some(id) } else { None };
+    let routing = Routing::new(options.deadline, &options.budget, bytes);
+    let retry = if id.is_some() { Retry::WithWriteId } else { routing.retry };
+    let written = propose(app, command, options, &Routing { redirect, retry, ..routing }).await;
+    let written = written.map_err(|error| error.with_status_link(id));
+    let receipt = written.inspect_err(|error| log_failure(app, command, error.code()))?;
+    app.metrics.api.write_bytes.add(bytes as u64);
+    Ok(receipt)
+}
+
+/// Has the leader propose a command, whether it is this node or another one.
+pub(crate) async fn propose(
+    app: &App,
     command: &Command,
-    acks: Option<Acks>,
-) -> ServedWrite {
-    let id = params::idempotency_key(request.headers)?;
-    let command = if id.is_some() { &command.clone().with_write_id(id.clone()) } else { command };
-    let bytes = request.body.len();
-    let _permit = charge_elements(&request.budget, command)?;
+    options: &WriteOptions,
+    routing: &Routing<'_>,
+) -> Result<Receipt, ApiError> {
+    let _permit = charge_elements(&options.budget, command)?;
     let _pending = app.metrics.api.proposals_pending.increment_scoped();
-    let options = WriteOptions {
-        budget: request.budget.clone(),
-        principal: access.principal(),
-        acks,
-        trace: request.trace,
-        deadline: request.deadline,
+    let send = |leader| proposals::send(app, leader, command, options);
+    route::run_on_leader(app, routing, || app.store.write(command, options), send).await
+}
+
+/// Like [`propose`] for a group of commands. Each becomes an entry of its own, and has a result of
+/// its own.
+pub(crate) async fn propose_each(
+    app: &App,
+    commands: &[Command],
+    options: &WriteOptions,
+    routing: &Routing<'_>,
+) -> Result<Vec<Result<Position, ApiError>>, ApiError> {
+    let _permit = options.budget.overdraw(commands.len() * GROUP_COMMAND_BYTES);
+    let _pending = app.metrics.api.proposals_pending.increment_scoped();
+    let convert = |results: Vec<Result<_, StoreError>>| {
+        results.into_iter().map(|result| result.map_err(ApiError::from)).collect()
     };
-    let write = || app.store.write(command, &options);
-    let served = forward::serve_or_forward(app, request, write).await;
-    let served = served.map_err(|error| error.with_status_link(id.as_ref()));
-    let served = served.inspect_err(|error| log_failure(app, command, error.code()))?;
-    if matches!(served, Served::Local(_)) {
-        app.metrics.api.write_bytes.add(bytes as u64);
-    }
-    Ok(served)
+    let write = || app.store.write_each(commands, options).map_ok(convert);
+    let send = |leader| proposals::send_group(app, leader, commands, options);
+    route::run_on_leader(app, routing, write, send).await
 }
 
 /// Charges the conditions and operations of a transaction, which take more memory than their text.
@@ -69,24 +89,19 @@ pub(crate) fn start_outcome_recorder(
     app: &App,
     op: WriteOp,
     trace: Option<TraceContext>,
-) -> impl FnOnce(ServedWrite) -> ServedWrite {
+) -> impl FnOnce(Result<Receipt, ApiError>) -> Result<Receipt, ApiError> {
     let started = Instant::now();
     let abandoned = OnDrop::new(move || {
         app.metrics.api.writes.increment(op, WriteResult::Unknown);
         app.metrics.api.write_duration.observe(op, started.elapsed());
     });
-    move |served| {
+    move |written| {
         abandoned.disarm();
-        let result = match &served {
-            // The leader counts a forwarded write.
-            Ok(Served::Forwarded(_)) => return served,
-            Ok(Served::Local(_)) => WriteResult::Ok,
-            Err(error) => result_label(error),
-        };
+        let result = written.as_ref().map_or_else(result_label, |_| WriteResult::Ok);
         app.metrics.api.writes.increment(op, result);
         let exemplar = app.traces.exemplar(trace);
         app.metrics.api.write_duration.observe_with_exemplar(op, started.elapsed(), exemplar);
-        served
+        written
     }
 }
 

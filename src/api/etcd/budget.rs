@@ -12,25 +12,16 @@ use super::proto::{RangeRequest, RangeResponse};
 use super::status::Status;
 use super::translate::range::Selection;
 use crate::api::common::error::ApiError;
-use crate::api::common::names::INDEX;
 use crate::store::{ErrorCode, StateView, Store, StoreError};
 
 /// Smaller responses are charged only when they are encoded.
 const SMALL_BYTES: usize = 4 << 10;
-/// Maximum size of a response to a forwarded call. Above it, the follower reads its own state.
-pub(super) const FORWARDED_MAX_BYTES: usize = 4 << 20;
-/// The same for a write, whose response only the leader has. Its JSON must fit into the 32 MiB that
-/// a follower accepts.
-const FORWARDED_WRITE_MAX_BYTES: usize = 20 << 20;
-
 /// Maximum size of a protobuf message.
 const MESSAGE_MAX_BYTES: u64 = i32::MAX as u64;
 
 /// The memory and the time for building one response.
 pub(super) struct ResponseBudget {
     budget: Budget,
-    /// For a forwarded call.
-    forwarded_max_bytes: Option<usize>,
     estimated_bytes: usize,
     permit: Option<Permit>,
     /// For a read on another thread: gone when nobody waits for its result.
@@ -40,23 +31,8 @@ pub(super) struct ResponseBudget {
 }
 
 impl ResponseBudget {
-    pub(super) fn new(budget: Budget, is_forwarded: bool) -> Self {
-        Self {
-            budget,
-            forwarded_max_bytes: is_forwarded.then_some(FORWARDED_MAX_BYTES),
-            estimated_bytes: 0,
-            permit: None,
-            waiter: None,
-            evicted_bytes: None,
-        }
-    }
-
-    /// The budget for the response to a write.
-    pub(super) fn for_write(self) -> Self {
-        Self {
-            forwarded_max_bytes: self.forwarded_max_bytes.and(Some(FORWARDED_WRITE_MAX_BYTES)),
-            ..self
-        }
+    pub(super) const fn new(budget: Budget) -> Self {
+        Self { budget, estimated_bytes: 0, permit: None, waiter: None, evicted_bytes: None }
     }
 
     /// The estimated size of the response so far.
@@ -128,19 +104,13 @@ impl ResponseBudget {
         range: &RangeRequest,
     ) -> Result<Selection<'a>, Status> {
         let keys = range.key_range()?;
-        let selection = match range.revision_index() {
+        match range.revision_index() {
             None => self.select_from(view.range(&keys), range),
             Some(at) => {
                 let found = view.range_at(check_revision(view, at)?, &keys);
                 self.select_from(found.map_err(StoreError::from)?, range)
             }
-        };
-        if self.forwarded_max_bytes.is_some_and(|max| self.estimated_bytes > max) {
-            // The follower repeats a read when it has applied this index.
-            let index = view.next_index().previous().unwrap_or_default().to_string();
-            return selection.map_err(|status| status.cause.with_header(INDEX, &index).into());
         }
-        selection
     }
 
     /// Chooses from the keys of a range, and charges them once.
@@ -162,9 +132,6 @@ impl ResponseBudget {
     /// Counts a part of the response, and charges it once.
     fn add(&mut self, bytes: usize) -> Result<(), Status> {
         self.estimated_bytes = self.estimated_bytes.saturating_add(bytes);
-        if let Some(max) = self.forwarded_max_bytes.filter(|max| self.estimated_bytes > *max) {
-            return Err(too_long(max as u64, "between nodes").into());
-        }
         self.reserve(bytes)
     }
 
@@ -186,7 +153,7 @@ impl ResponseBudget {
         // The request and its connection hold some memory too, so no retry could get all of it.
         let max = (self.budget.memory_max_bytes() / 8 * 7).min(MESSAGE_MAX_BYTES);
         if total as u64 > max {
-            return Err(too_long(max, "of memory, more than memory_max_bytes leaves for it").into());
+            return Err(too_long(max).into());
         }
         match &mut self.permit {
             Some(permit) => permit.resize(total)?,
@@ -196,11 +163,10 @@ impl ResponseBudget {
     }
 }
 
-/// `limit` says why `max_bytes` is the maximum.
-fn too_long(max_bytes: u64, limit: &str) -> ApiError {
+fn too_long(max_bytes: u64) -> ApiError {
     let detail = format!(
-        "the response would need more than {} MiB {limit}; read in pages with a limit, or delete \
-         smaller ranges or without prev_kv",
+        "the response would need more than {} MiB of memory, more than memory_max_bytes leaves \
+         for it; read in pages with a limit, or delete smaller ranges or without prev_kv",
         max_bytes >> 20
     );
     ApiError::new(ErrorCode::BadParameter, detail)

@@ -1,9 +1,8 @@
-//! The context of one call: its client, its deadline, and forwarding to the leader.
+//! The context of one call: its client, its deadline, and its ways to the store.
 
 use std::time::Duration;
 
 use axum::extract::Request;
-use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
 use axum::http::{self, HeaderMap, HeaderValue, Uri};
 use bitacora_admission::Budget;
@@ -16,7 +15,6 @@ use bitacora_types::Index;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::budget::ResponseBudget;
 use super::encoding::{Encoding, Message};
 use super::method::{BodyLimit, Method};
 use super::proto::ResponseHeader;
@@ -32,7 +30,7 @@ use crate::api::common::names::{ETCD_PREFIX, FORWARDED_BY, INDEX, TERM};
 use crate::api::common::params::{self, Param, Params};
 use crate::api::common::request_trace::trace_context;
 use crate::api::common::{body, read, write};
-use crate::store::{Receipt, StoreError};
+use crate::store::{Consistency, Receipt, StoreError, WriteOptions};
 
 /// The query parameters of all methods.
 pub(crate) const PARAMS: &[Param] = &[params::TIMEOUT];
@@ -44,8 +42,8 @@ pub(super) struct Written {
     pub result: TxnResult,
     /// With the revision after the write.
     pub header: ResponseHeader,
-    /// Whether that revision is its own.
-    pub has_changed: bool,
+    /// The revision before a transaction.
+    pub previous_revision: i64,
 }
 
 #[derive(Clone)]
@@ -56,7 +54,7 @@ pub(super) struct Call {
     pub deadline: Instant,
     pub trace: Option<TraceContext>,
     pub encoding: Encoding,
-    /// The encoded request. If another node leads, it gets these three fields.
+    /// The encoded request. A call that only the leader serves is forwarded with these fields.
     pub body: Bytes,
     uri: Uri,
     headers: HeaderMap,
@@ -108,7 +106,7 @@ impl Call {
     }
 
     /// Calls the handler of another method for the same client, with a new deadline.
-    pub(super) async fn invoke_handler<Q: Message, R: Message, F>(
+    pub(super) async fn invoke_handler<Q, R: Message, F>(
         &self,
         method: Method,
         handler: impl FnOnce(Self, Q) -> F,
@@ -117,17 +115,16 @@ impl Call {
     where
         F: Future<Output = Result<Reply<R>, Status>>,
     {
-        let encoding = Encoding::Grpc;
-        let mut call = Self {
-            deadline: Instant::now() + self.app.config.limits.request_timeout,
-            encoding,
-            body: encoding.encode(&request),
-            uri: [ETCD_PREFIX, method.spec().path].concat().parse().unwrap_or_default(),
-            ..self.clone()
-        };
-        call.headers.insert(CONTENT_TYPE, encoding.content_type());
+        let deadline = Instant::now() + self.app.config.limits.request_timeout;
+        let call = Self { deadline, encoding: Encoding::Grpc, ..self.clone() };
         let response = async { Box::pin(handler(call, request)).await?.into_message().await };
         response.await.map_err(|status| status.for_method(method))
+    }
+
+    /// Makes this a call of another method, in case it is forwarded.
+    pub(super) fn with_request(&self, method: Method, request: &impl Message) -> Self {
+        let uri = [ETCD_PREFIX, method.spec().path].concat().parse().unwrap_or_default();
+        Self { body: self.encoding.encode(request), uri, ..self.clone() }
     }
 
     /// The id of the member that the client has called. For a forwarded call, that is the follower.
@@ -149,8 +146,9 @@ impl Call {
         self.header_at(self.app.store.revision().0)
     }
 
-    pub(super) fn response_budget(&self) -> ResponseBudget {
-        ResponseBudget::new(self.budget.clone(), self.headers.contains_key(FORWARDED_BY))
+    /// Waits until this node has all that was acknowledged before the call.
+    pub(super) async fn read_barrier(&self) -> Result<(), StoreError> {
+        read::barrier(&self.app, &self.access, Consistency::Linearizable, self.deadline).await
     }
 
     /// Calls `read` after a read barrier if this node leads. Otherwise forwards the call.
@@ -158,59 +156,7 @@ impl Call {
         &self,
         read: impl Fn() -> Result<T, StoreError>,
     ) -> Result<Served<T>, ApiError> {
-        let request = forward::Request { is_idempotent: true, ..self.forward_request() };
-        read::read_or_forward(&self.app, &request, &self.access, read).await
-    }
-
-    /// Like [`Self::read_on_leader`], but never forwards twice, because the call also writes.
-    pub(super) async fn read_before_write<T>(
-        &self,
-        read: impl Fn() -> Result<T, StoreError>,
-    ) -> Result<Served<T>, ApiError> {
-        let request = self.forward_request();
-        let served = read::read_or_forward(&self.app, &request, &self.access, read).await?;
-        Ok(self.record_if_forwarded(served))
-    }
-
-    /// Proposes `command` and formats its result if this node leads. Otherwise forwards the call.
-    pub(super) async fn propose_or_forward<T>(
-        &self,
-        op: WriteOp,
-        command: &Command,
-        format: impl FnOnce(Written) -> Result<T, Status>,
-    ) -> Result<Reply<T>, Status> {
-        let count = write::start_outcome_recorder(&self.app, op, self.trace);
-        let served =
-            write::submit(&self.app, &self.forward_request(), &self.access, command, None).await;
-        let Receipt { position, outcome, .. } = match self.record_if_forwarded(count(served)?) {
-            Served::Forwarded(response) => return Ok(Reply::Encoded(response)),
-            Served::Local(receipt) => receipt,
-        };
-        let index = position.index;
-        // A transaction may have changed no key, or have undone its own change.
-        let is_put = matches!(outcome, Outcome::Put { .. });
-        let revision = if is_put { index } else { self.app.store.revision_at(index) };
-        let (result, header) = (to_txn_result(outcome), self.header_at(revision));
-        let message = format(Written { result, header, has_changed: revision == index })?;
-        let mut index = HeaderValue::from(index.get());
-        // So HTTP/2 keeps it out of its table of repeated headers, where it would replace others.
-        index.set_sensitive(true);
-        let headers = HeaderMap::from_iter([(INDEX, index), (TERM, position.term.get().into())]);
-        Ok(Reply::Local { message, headers, budget: None })
-    }
-
-    /// For [`wait_for_forwarded_writes`].
-    fn record_if_forwarded<T>(&self, served: Served<T>) -> Served<T> {
-        if let Served::Forwarded(response) = &served {
-            let mut newest = lock(&self.app.caches.forwarded_write);
-            let index = forward::response_index(response);
-            *newest = index.map(|index| (index, Instant::now())).max(*newest);
-        }
-        served
-    }
-
-    fn forward_request(&self) -> forward::Request<'_> {
-        forward::Request {
+        let request = forward::Request {
             method: &http::Method::POST,
             uri: &self.uri,
             headers: &self.headers,
@@ -218,10 +164,49 @@ impl Call {
             trace: self.trace,
             deadline: self.deadline,
             may_forward: true,
-            is_idempotent: false,
+            is_idempotent: true,
             is_lock_wait: false,
             budget: self.budget.clone(),
+        };
+        read::read_or_forward(&self.app, &request, &self.access, read).await
+    }
+
+    /// Performs a write. Returns its result, and the headers for its response.
+    pub(super) async fn write(
+        &self,
+        op: WriteOp,
+        command: &Command,
+    ) -> Result<(Written, HeaderMap), Status> {
+        let Self { app, trace, deadline, .. } = self;
+        let count = write::start_outcome_recorder(app, op, *trace);
+        let (budget, principal) = (self.budget.clone(), self.access.principal());
+        let options =
+            WriteOptions { budget, principal, acks: None, trace: *trace, deadline: *deadline };
+        let Receipt { position, outcome, revision, previous_revision, .. } =
+            count(write::submit(app, (command, self.body.len()), &options, None).await)?;
+        if app.store.next_index() <= position.index {
+            let mut newest = lock(&app.caches.forwarded_write);
+            *newest = Some((position.index, Instant::now())).max(*newest);
         }
+        let written = Written {
+            result: to_txn_result(outcome),
+            header: self.header_at(revision),
+            previous_revision: to_i64(previous_revision.get()).max(1),
+        };
+        let mut index = HeaderValue::from(position.index.get());
+        // So HTTP/2 keeps it out of its table of repeated headers, where it would replace others.
+        index.set_sensitive(true);
+        Ok((written, HeaderMap::from_iter([(INDEX, index), (TERM, position.term.get().into())])))
+    }
+
+    /// Performs a write whose response has no keys, and formats its result.
+    pub(super) async fn propose<T>(
+        &self,
+        command: &Command,
+        format: impl FnOnce(Written) -> Result<T, Status>,
+    ) -> Result<Reply<T>, Status> {
+        let (written, headers) = self.write(WriteOp::Write, command).await?;
+        Ok(Reply::Local { message: format(written)?, headers, budget: None })
     }
 }
 

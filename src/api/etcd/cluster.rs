@@ -31,7 +31,6 @@ use crate::api::App;
 use crate::api::common::auth::access::{Permission, token_needed_error};
 use crate::api::common::auth::bearer;
 use crate::api::common::error::ApiError;
-use crate::api::common::forward::Served;
 use crate::api::common::{body, read, readiness, receipt};
 use crate::store::{Consistency, ErrorCode, SpaceLevel, Store, StoreError};
 
@@ -58,10 +57,8 @@ pub(super) async fn members(
     call: Call,
     request: MemberListRequest,
 ) -> Result<Reply<MemberListResponse>, Status> {
-    if request.linearizable
-        && let Served::Forwarded(response) = call.read_on_leader(|| Ok(())).await?
-    {
-        return Ok(Reply::Encoded(response));
+    if request.linearizable {
+        call.read_barrier().await?;
     }
     let app = &call.app;
     let members = app.store.status().members;

@@ -19,16 +19,15 @@ use super::locks::acquire;
 use super::method::Method;
 use super::proto::{
     CampaignRequest, CampaignResponse, HeaderResponse, KeyValue, LeaderKey, LeaderRequest,
-    LeaderResponse, ProclaimRequest, RangeRequest, ResponseHeader,
+    LeaderResponse, ProclaimRequest, ResponseHeader,
 };
 use super::reply::Reply;
 use super::status::Status;
-use super::translate::range::{self, to_key_value};
+use super::translate::range::to_key_value;
 use crate::api::App;
 use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT};
-use crate::api::common::forward::Served;
 use crate::store::{StoreError, Subscriber, SubscriptionId, lock_key_range};
 
 pub(super) async fn campaign(
@@ -72,13 +71,9 @@ pub(super) async fn leader(
     request: LeaderRequest,
 ) -> Result<Reply<LeaderResponse>, Status> {
     let name = readable_name(&call, request)?;
-    match call.read_on_leader(|| call.app.store.lock_queue(&name)).await? {
-        Served::Forwarded(response) => Ok(Reply::Encoded(response)),
-        Served::Local(queue) => {
-            let header = call.header();
-            Ok(Reply::new(leader_response(header, queue.first().ok_or(ELECTION_NO_LEADER)?)))
-        }
-    }
+    call.read_barrier().await?;
+    let queue = call.app.store.lock_queue(&name)?;
+    Ok(Reply::new(leader_response(call.header(), queue.first().ok_or(ELECTION_NO_LEADER)?)))
 }
 
 /// The name of the election, if the client may read its keys.
@@ -98,17 +93,7 @@ pub(super) async fn observe(app: App, request: Request) -> Result<Response, Stat
     let (call, request) = Call::read_request(app, Method::Observe.spec().body, request).await?;
     let (app, encoding, name) = (&call.app, call.encoding, readable_name(&call, request)?);
     // The stream must not begin with a leader that has resigned before this call.
-    let probe = RangeRequest {
-        key: lock_key_range(&name).start,
-        count_only: true,
-        ..RangeRequest::default()
-    };
-    let revision = call.invoke_handler(Method::Range, kv::range, probe).await?;
-    let revision = revision
-        .header
-        .and_then(|header| range::revision_index(header.revision))
-        .unwrap_or_default();
-    app.store.wait_until_applied(revision, call.deadline).await?;
+    call.read_barrier().await?;
 
     let mut observer =
         Observer { app: app.clone(), budget: call.budget.clone(), encoding, name, leader: None };

@@ -9,7 +9,7 @@ use bitacora_telemetry::metrics::{ReadResult, WriteOp};
 use bitacora_types::Index;
 use tokio::time::Instant;
 
-use super::budget::{self, FORWARDED_MAX_BYTES, ResponseBudget};
+use super::budget::{self, ResponseBudget};
 use super::call::{Call, Written, header, wait_for_forwarded_writes};
 use super::errors::{COMPACTED, FUTURE_REVISION};
 use super::large_range::LargeRange;
@@ -20,15 +20,15 @@ use super::proto::{
 use super::reply::Reply;
 use super::scan::{INLINE_KEYS_MAX, can_read_inline, check_rights};
 use super::status::Status;
-use super::translate::range::{self, to_i64};
 use super::translate::txn::RangeReader;
 use super::write_response::{self, WriteReader};
-use crate::api::common::forward::{self, Served};
 use crate::api::common::{read, write};
 use crate::store::{Consistency, ErrorCode, ReadOutput, StateView, Store, StoreError};
 
 /// Memory of a range of a transaction and of its empty response, in all their copies.
 const RANGE_BYTES: usize = 1 << 10;
+/// A larger response to a range is encoded while the client reads it.
+const LARGE_RANGE_BYTES: usize = 4 << 20;
 
 pub(super) async fn range(
     call: Call,
@@ -38,7 +38,7 @@ pub(super) async fn range(
     let find = move |view: &StateView, budget: &mut ResponseBudget, header| {
         let selection = budget.select(view, &request)?;
         // Detached keys keep their values in memory, and `keys_only` is not charged for those.
-        let is_large = selection.estimated_bytes() > FORWARDED_MAX_BYTES && !request.keys_only;
+        let is_large = selection.estimated_bytes() > LARGE_RANGE_BYTES && !request.keys_only;
         let (response, large) = if is_large {
             let (response, items) = selection.detach();
             (response, Some(LargeRange::new(items)))
@@ -71,24 +71,18 @@ async fn serve_read<T: Send + 'static>(
     let started = Instant::now();
     let is_stale = !ranges.is_empty() && ranges.iter().all(|range| range.serializable);
     let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
-    let (app, member_id) = (call.app.clone(), call.member_id());
+    let app = call.app.clone();
     let find = move |view: &StateView, mut budget| {
-        let header = ResponseHeader { member_id, ..header(&app, view.revision()) };
-        Ok((find(view, &mut budget, header)?, budget))
+        Ok((find(view, &mut budget, header(&app, view.revision()))?, budget))
     };
     let served = with_fresh_state(call, (ranges, is_heavy), consistency, find).await;
     let count = |result| read::record_read(&call.app, consistency, result, call.trace, started);
-    match served.inspect_err(|_| count(ReadResult::Error))? {
-        // The leader has counted it.
-        Served::Forwarded(response) => Ok(Reply::Encoded(response)),
-        Served::Local(found) => {
-            count(ReadResult::Ok);
-            let mut headers = HeaderMap::new();
-            read::set_freshness_headers(&mut headers, &found, consistency);
-            let (message, budget) = found.value;
-            Ok(Reply::Local { message, headers, budget: Some(budget) })
-        }
-    }
+    let found = served.inspect_err(|_| count(ReadResult::Error))?;
+    count(ReadResult::Ok);
+    let mut headers = HeaderMap::new();
+    read::set_freshness_headers(&mut headers, &found, consistency);
+    let (message, budget) = found.value;
+    Ok(Reply::Local { message, headers, budget: Some(budget) })
 }
 
 /// Calls `find` on a state that is fresh enough.
@@ -97,21 +91,18 @@ async fn with_fresh_state<T: Send + 'static>(
     (ranges, is_heavy): (&[RangeRequest], bool),
     consistency: Consistency,
     find: impl FnOnce(&StateView, ResponseBudget) -> Result<T, Status> + Send + 'static,
-) -> Result<Served<ReadOutput<T>>, Status> {
+) -> Result<ReadOutput<T>, Status> {
     check_rights(call, ranges)?;
     if consistency == Consistency::Stale {
         wait_for_forwarded_writes(&call.app).await;
-    } else if let Served::Forwarded(response) = call.read_on_leader(|| Ok(())).await? {
-        // With an error, the leader names its index if the response is too long to send.
-        let index = forward::response_index(&response).filter(|_| !response.status().is_success());
-        let Some(index) = index else { return Ok(Served::Forwarded(response)) };
-        call.app.store.wait_until_applied(index, call.deadline).await?;
+    } else {
+        call.read_barrier().await?;
     }
     let read = move |store: &Store, budget| {
         let ReadOutput { value: view, index, staleness } = store.state_view(consistency);
         find(&view, budget).map(|value| ReadOutput { value, index, staleness })
     };
-    let (store, mut budget) = (&call.app.store, call.response_budget());
+    let (store, mut budget) = (&call.app.store, ResponseBudget::new(call.budget.clone()));
     let found = if !is_heavy && store.with_state(|state| can_read_inline(state, ranges)) {
         read(store, budget)
     } else {
@@ -119,7 +110,7 @@ async fn with_fresh_state<T: Send + 'static>(
         read::run_blocking(&call.app, &call.budget, call.deadline, |it| read(it, budget)).await?
     };
     call.access.revalidate(&call.app)?;
-    Ok(Served::Local(found?))
+    found
 }
 
 pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply<PutResponse>, Status> {
@@ -149,21 +140,15 @@ pub(super) async fn compact(
 ) -> Result<Reply<HeaderResponse>, Status> {
     let CompactionRequest { revision, .. } = request;
     let before = Index::new(u64::try_from(revision).unwrap_or_default());
-    let is_future = || {
-        Ok(before > budget::revision(&call.app.store.state_view(Consistency::Linearizable).value))
-    };
-    match call.read_before_write(is_future).await? {
-        Served::Forwarded(response) => return Ok(Reply::Encoded(response)),
-        Served::Local(true) => return Err(FUTURE_REVISION.into()),
-        Served::Local(false) => {}
+    call.read_barrier().await?;
+    if before > call.app.store.with_state(budget::revision) {
+        return Err(FUTURE_REVISION.into());
     }
     let format = |written: Written| Ok(HeaderResponse { header: Some(written.header) });
     let compact = Command::Txn(vec![TxnOp::Compact { before }].into());
-    call.propose_or_forward(WriteOp::Write, &compact, format).await.map_err(|error| {
-        match error.cause.code() {
-            ErrorCode::TxnFailed => COMPACTED.into(),
-            _ => error,
-        }
+    call.propose(&compact, format).await.map_err(|error| match error.cause.code() {
+        ErrorCode::TxnFailed => COMPACTED.into(),
+        _ => error,
     })
 }
 
@@ -173,7 +158,7 @@ pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<Reply<TxnResp
         write::charge_elements(&call.budget, &command)?,
         call.budget.acquire(ranges.len() * RANGE_BYTES)?,
     );
-    let store = call.app.store.clone();
+    let store = &call.app.store;
     if request.is_read_only() {
         store.check_rights(call.access.principal().as_ref(), &command)?;
         let max = INLINE_KEYS_MAX as u64;
@@ -187,10 +172,8 @@ pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<Reply<TxnResp
         .await;
     }
     let format = move |written: &Written, reader: &mut WriteReader| {
-        let after = written.header.revision;
-        let before = range::revision_index(after - 1).filter(|_| written.has_changed);
-        let before = before.map_or(after, |before| to_i64(store.revision_at(before).get()).max(1));
-        let response = request.response(&written.result, [before, after], reader)?;
+        let revisions = [written.previous_revision, written.header.revision];
+        let response = request.response(&written.result, revisions, reader)?;
         Ok(TxnResponse { header: Some(written.header), ..response })
     };
     write_response::propose(&call, (WriteOp::Write, &command), ranges, format).await

@@ -10,7 +10,6 @@ use axum::response::Response;
 use bitacora_admission::Class;
 use bitacora_state::command::Command;
 use bitacora_state::command::txn::{TxnOp, TxnOpResult};
-use bitacora_telemetry::metrics::WriteOp;
 use bitacora_types::LeaseId;
 use bytes::Bytes;
 use futures_util::future::poll_immediate;
@@ -61,11 +60,9 @@ pub(super) async fn grant(
         Ok(LeaseGrantResponse { header: Some(header), id: lease_number(*lease), ttl })
     };
     let grant = Command::Txn(vec![TxnOp::Grant { lease, ttl_ms }].into());
-    call.propose_or_forward(WriteOp::Write, &grant, format).await.map_err(|error| {
-        match error.cause.code() {
-            ErrorCode::TxnFailed => LEASE_EXISTS.into(),
-            _ => error,
-        }
+    call.propose(&grant, format).await.map_err(|error| match error.cause.code() {
+        ErrorCode::TxnFailed => LEASE_EXISTS.into(),
+        _ => error,
     })
 }
 
@@ -79,7 +76,7 @@ pub(super) async fn revoke(
         Some(TxnOpResult::Revoked { keys: None }) => Err(LEASE_NOT_FOUND.into()),
         _ => Ok(HeaderResponse { header: Some(header) }),
     };
-    call.propose_or_forward(WriteOp::Write, &Command::Txn(vec![revoke].into()), format).await
+    call.propose(&Command::Txn(vec![revoke].into()), format).await
 }
 
 pub(super) async fn keep_alive(
@@ -187,6 +184,7 @@ async fn serve_arrived(call: &Call, requests: &mut MessageStream) -> Result<Opti
         return Ok(None);
     }
     let batch = KeepAliveBatchRequest { ids: ids.clone() };
+    let call = call.with_request(Method::LeaseKeepAliveBatch, &batch);
     let KeepAliveBatchResponse { header, ttls } =
         call.invoke_handler(Method::LeaseKeepAliveBatch, keep_alive_batch, batch).await?;
     let encode = |(id, ttl)| Encoding::Grpc.encode(&LeaseGrantResponse { header, id, ttl });

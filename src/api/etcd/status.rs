@@ -129,8 +129,8 @@ impl Status {
             let bytes = STANDARD_NO_PAD.decode(trailers.get(GRPC_DETAILS)?).ok()?;
             let mut status = rpc::Status::decode(&*bytes).ok()?;
             let ErrorInfo { reason, metadata, .. } = status.details.pop()?.value?;
-            let code = ErrorCode::ALL.iter().find(|code| code.as_str() == reason)?;
-            let mut cause = ApiError::new(*code, metadata.get("detail")?);
+            let code = ErrorCode::from_name(&reason)?;
+            let mut cause = ApiError::new(code, metadata.get("detail")?);
             if let Some(outcome) = metadata.get("outcome") {
                 cause = cause
                     .with_outcome(*WriteOutcome::ALL.iter().find(|it| it.as_str() == outcome)?);

@@ -21,7 +21,6 @@ use super::reply::Reply;
 use super::scan::{INLINE_MAX_BYTES, InlineLimit, can_read_inline, check_rights};
 use super::status::Status;
 use super::translate::txn::RangeReader;
-use crate::api::common::forward::Served;
 use crate::api::common::read;
 use crate::store::{Consistency, Store};
 
@@ -58,14 +57,14 @@ struct Reservation {
     _memory: ResponseBudget,
 }
 
-/// Proposes `command`, whose response may have `ranges`, or forwards the call.
+/// Proposes `command`, whose response may have `ranges`.
 pub(super) async fn propose<T: Send + 'static>(
     call: &Call,
     (op, command): (WriteOp, &Command),
     ranges: Vec<RangeRequest>,
     format: impl FnOnce(&Written, &mut WriteReader) -> Result<T, Status> + Send + 'static,
 ) -> Result<Reply<T>, Status> {
-    let budget = call.response_budget().for_write();
+    let budget = ResponseBudget::new(call.budget.clone());
     let (mut reader, mut reservation) = (WriteReader { budget, historical: VecDeque::new() }, None);
     let puts = if ranges.is_empty() { Vec::new() } else { put_sizes(command) };
     let put_bytes = puts.iter().map(|(_, bytes)| bytes).sum::<usize>();
@@ -75,16 +74,11 @@ pub(super) async fn propose<T: Send + 'static>(
             && call.app.store.with_state(|state| can_read_inline(state, &ranges)));
     if !is_small {
         check_rights(call, &ranges)?;
-        if let Served::Forwarded(response) = call.read_before_write(|| Ok(())).await? {
-            return Ok(Reply::Encoded(response));
-        }
+        call.read_barrier().await?;
         let prepared = Box::pin(prepare(call, (ranges, puts), reader)).await?;
         (reader, reservation) = (prepared.0, Some(prepared.1));
     }
-    let (written, headers) = match call.propose_or_forward(op, command, Ok).await? {
-        Reply::Local { message, headers, .. } => (message, headers),
-        Reply::Encoded(response) => return Ok(Reply::Encoded(response)),
-    };
+    let (written, headers) = call.write(op, command).await?;
     let scan = reservation.map(|reservation| reservation.scan);
     let message = if is_inline(&written.result) {
         format(&written, &mut reader).map(|message| (message, reader))
@@ -125,7 +119,7 @@ async fn prepare(
     mut reader: WriteReader,
 ) -> Result<(WriteReader, Reservation), Status> {
     let scan = Arc::new(call.budget.acquire_scan(call.deadline).await?);
-    let (store, mut memory) = (&call.app.store, call.response_budget().for_write());
+    let (store, mut memory) = (&call.app.store, ResponseBudget::new(call.budget.clone()));
     let _waiters = (reader.budget.cancel_on_drop(store), memory.cancel_on_drop(store));
     let read = move |store: &Store| {
         let view = store.state_view(Consistency::Linearizable).value;

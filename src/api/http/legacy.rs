@@ -16,7 +16,6 @@ use super::data::put::{self, WriteEndpoint};
 use super::peers;
 use crate::api::App;
 use crate::api::common::error::{self, ApiError};
-use crate::api::common::forward::Served;
 use crate::api::common::params::Params;
 use crate::store::{Acks, ErrorCode, Event, Role};
 
@@ -53,10 +52,7 @@ pub(crate) async fn write(State(app): State<App>, request: Request) -> Response 
     let kind = WriteEndpoint { acks, may_forward: Some(false), ..WriteEndpoint::default() };
     let build = |_: &Parts, body, _: &mut Params| put::parse_pairs(&body).map(Command::put_all);
     match put::perform_write(&app, kind, request, build).await {
-        Ok(Served::Local(_)) => {
-            axum::Json(LegacySuccess { success: WRITTEN_MESSAGE }).into_response()
-        }
-        Ok(Served::Forwarded(response)) => response,
+        Ok(_) => axum::Json(LegacySuccess { success: WRITTEN_MESSAGE }).into_response(),
         Err(error) => error_response(&error.with_default_outcome()),
     }
 }

@@ -4,4 +4,5 @@ pub(crate) mod admin;
 pub(crate) mod data;
 pub(crate) mod legacy;
 pub(crate) mod peers;
+pub(crate) mod proposals;
 pub(crate) mod web_ui;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use axum::extract::Request;
+use axum::http::request::Parts;
 use bitacora_admission::{Admission, Class};
 use bitacora_peer::inbox::Inbox;
 use bitacora_peer::{MESSAGE_MAX_BYTES, Message, Refusal, RefusalReason, Rpc};
@@ -51,10 +52,7 @@ pub(crate) async fn handle_message(
     request: Request,
 ) -> Result<Bytes, ApiError> {
     let (parts, incoming) = request.into_parts();
-    if !peer_context.auth.may_act_as_node(&parts.extensions) {
-        let detail = "only nodes of this cluster use this route, with the cluster secret";
-        return Err(ApiError::new(ErrorCode::NoSuchRoute, detail));
-    }
+    require_node(peer_context.auth, &parts)?;
     let headers = &parts.headers;
     let deadline = Instant::now()
         + MESSAGE_TIMEOUT
@@ -73,6 +71,15 @@ pub(crate) async fn handle_message(
         .receive(Message { rpc, body: envelope, trace: trace_context(&parts) })
         .await;
     body.map_err(|refusal| count_refusal(peer_context.metrics, refusal))
+}
+
+/// Refuses a request that does not come from a node of this cluster.
+pub(super) fn require_node(auth: &AuthPolicy, head: &Parts) -> Result<(), ApiError> {
+    if auth.may_act_as_node(&head.extensions) {
+        return Ok(());
+    }
+    let detail = "only nodes of this cluster use this route, with the cluster secret";
+    Err(ApiError::new(ErrorCode::NoSuchRoute, detail))
 }
 
 fn count_refusal(metrics: &Metrics, refusal: Refusal) -> ApiError {

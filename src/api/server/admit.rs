@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
-use axum::http::{HeaderValue, header};
+use axum::http::{HeaderName, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_admission::{Account, Budget, Class, Exhausted, Permit, Resource, Scheduled, Tenant};
 use bitacora_types::TokenName;
@@ -17,7 +17,7 @@ use http_body::{Frame, SizeHint};
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
-use crate::api::common::names::{FORWARDED_BY, FORWARDED_FOR};
+use crate::api::common::names::{FORWARDED_BY, FORWARDED_CLASS, FORWARDED_FOR};
 use crate::store::{ErrorCode, WriteOutcome};
 
 /// The fixed charge of a request covers a response of this size.
@@ -38,7 +38,7 @@ pub(super) async fn run<F: Future<Output = Response>>(
     handler: impl FnOnce(Request) -> F,
 ) -> Response {
     let access = Access::from_extensions(app, request.extensions());
-    let (tenant, is_safe) = (tenant(app, &access, &request), request.method().is_safe());
+    let (tenant, is_safe) = (tenant(&access, &request), request.method().is_safe());
     let budget = match request.extensions().get() {
         Some(Client { account, .. }) => account.budget(tenant, class),
         None => app.admission.open_account(tenant.clone()).budget(tenant, class),
@@ -69,6 +69,11 @@ pub(super) async fn run<F: Future<Output = Response>>(
     budget.schedule(respond).await
 }
 
+/// The priority that the writes in a request of another node had there.
+pub(super) fn forwarded_class(request: &Request) -> Class {
+    forwarded_header(request, &FORWARDED_CLASS).and_then(Class::from_name).unwrap_or(Class::Regular)
+}
+
 /// The error for a request that has not reached its handler.
 pub(super) fn refusal_error(exhausted: Exhausted) -> ApiError {
     let error = ApiError::from(exhausted).with_outcome(WriteOutcome::NotApplied);
@@ -78,22 +83,23 @@ pub(super) fn refusal_error(exhausted: Exhausted) -> ApiError {
     }
 }
 
-fn tenant(app: &App, access: &Access, request: &Request) -> Tenant {
-    let address = || {
-        let (headers, extensions) = (request.headers(), request.extensions());
-        let is_forwarded =
-            headers.contains_key(FORWARDED_BY) && app.auth.may_act_as_node(extensions);
-        let parse = |text: &HeaderValue| text.to_str().ok()?.parse::<IpAddr>().ok();
-        let forwarded = headers.get(FORWARDED_FOR).filter(|_| is_forwarded).and_then(parse);
-        forwarded.or(extensions.get().map(|client: &Client| client.address))
-    };
+/// A header in which another node describes the request that it forwards.
+fn forwarded_header<'a>(request: &'a Request, name: &HeaderName) -> Option<&'a str> {
+    // On a cluster with a secret, `authenticate` removes this header from a client's request.
+    request.headers().get(FORWARDED_BY)?;
+    request.headers().get(name)?.to_str().ok()
+}
+
+fn tenant(access: &Access, request: &Request) -> Tenant {
+    let forwarded = || forwarded_header(request, &FORWARDED_FOR).and_then(Tenant::parse_client);
+    let address = request.extensions().get().map(|client: &Client| client.address);
     match access {
         Access::Anonymous => Tenant::Anonymous,
         Access::Admin(_) => Tenant::Token(TokenName::admin()),
         Access::Token(_, token) => Tenant::Token(token.name.clone()),
-        Access::Node(_) if !request.headers().contains_key(FORWARDED_FOR) => Tenant::Node,
-        Access::Node(_) | Access::AuthDisabled => {
-            address().unwrap_or(IpAddr::from([127, 0, 0, 1])).into()
+        Access::Node(_) => forwarded().unwrap_or(Tenant::Node),
+        Access::AuthDisabled => {
+            forwarded().unwrap_or_else(|| address.unwrap_or(IpAddr::from([127, 0, 0, 1])).into())
         }
     }
 }

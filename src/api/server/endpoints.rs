@@ -21,7 +21,7 @@ use crate::api::common::auth::access::Permission::{
     Admin, AnyKey, Authenticated, Metrics, Public, ReadAllKeys, WriteAnyKey,
 };
 use crate::api::common::feed;
-use crate::api::common::names::LEGACY_REPLICATE_PATH;
+use crate::api::common::names::{LEGACY_REPLICATE_PATH, PROPOSE_PATH};
 use crate::api::common::params::{self, IDEMPOTENCY_KEY, KEY_WRITE_HEADERS, WRITE};
 use crate::api::http::admin::{activity, backup, cluster, doctor, faults, health, members, tokens};
 use crate::api::http::data::{
@@ -499,20 +499,10 @@ pub fn openapi_document() -> Json {
 /// All endpoints for metrics and traces, with those for messages between nodes.
 pub fn observed_endpoints() -> impl Iterator<Item = EndpointInfo> {
     let message = |route| EndpointInfo { method: "POST", route, is_traced: false };
-    let messages = Rpc::ALL.into_iter().map(Rpc::path).chain([LEGACY_REPLICATE_PATH]).map(message);
+    let messages = Rpc::ALL
+        .into_iter()
+        .map(Rpc::path)
+        .chain([LEGACY_REPLICATE_PATH, PROPOSE_PATH])
+        .map(message);
     ENDPOINTS.iter().map(|endpoint| endpoint.observed).chain(messages)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::api::common::names::KEY_PATH_PREFIXES;
-
-    #[test]
-    fn key_path_prefixes_cover_all_endpoints() {
-        let paths = ENDPOINTS.iter().map(|endpoint| endpoint.path);
-        for prefix in paths.filter_map(|path| path.strip_suffix("{key}")) {
-            assert!(KEY_PATH_PREFIXES.contains(&prefix), "{prefix}");
-        }
-    }
 }

@@ -28,12 +28,14 @@ use super::origin;
 use crate::api::common::auth::access::Permission::{Authenticated, Public};
 use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::error::ApiError;
-use crate::api::common::names::{ERROR_CODE, ETCD_PREFIX, KV_PREFIX, LEGACY_REPLICATE_PATH, TERM};
+use crate::api::common::names::{
+    ERROR_CODE, ETCD_PREFIX, KV_PREFIX, LEGACY_REPLICATE_PATH, PROPOSE_PATH, TERM,
+};
 use crate::api::common::on_drop::OnDrop;
 use crate::api::common::request_trace::RequestTrace;
-use crate::api::common::{body, params};
+use crate::api::common::{body, forward, params};
 use crate::api::http::admin::faults;
-use crate::api::http::{legacy, peers};
+use crate::api::http::{legacy, peers, proposals};
 use crate::api::{App, etcd};
 use crate::store::ErrorCode;
 
@@ -116,8 +118,13 @@ fn router(app: App) -> Router {
     let unknown = (Authenticated, Some(Class::Regular));
     let replicate =
         route(LEGACY_REPLICATE_PATH, (Authenticated, None), handler!(legacy::replicate));
+    let propose = |State(app), request: Request| {
+        let rules = (Public, Some(admit::forwarded_class(&request)));
+        serve(app, PROPOSE_PATH, rules, handler!(proposals::receive), request).boxed()
+    };
     router
         .route(LEGACY_REPLICATE_PATH, post(replicate))
+        .route(PROPOSE_PATH, post(propose))
         .method_not_allowed_fallback(route("", unknown, handler!(method_not_allowed)))
         .fallback(route("", unknown, handler!(no_such_route)))
         .with_state(app)
@@ -228,7 +235,7 @@ async fn serve(
     response
 }
 
-/// Checks the origin, the encoding and the token of a request.
+/// Checks the origin, the encoding, the token and the addressee of a request.
 async fn check_request(
     app: &App,
     route: &str,
@@ -239,7 +246,7 @@ async fn check_request(
         let members = app.store.status().members;
         members.iter().any(|it| it.url.host() == host || it.client_url.host() == host)
     };
-    match origin::origin_error(request, &app.auth, is_member)
+    let refused = match origin::origin_error(request, &app.auth, is_member)
         .or_else(|| body::content_encoding_error(request))
     {
         // Boxed: only a node with a cluster secret needs this future.
@@ -247,7 +254,8 @@ async fn check_request(
             Box::pin(authenticate(app, route, permission, request)).await.err()
         }
         refused => refused,
-    }
+    };
+    refused.or_else(|| forward::check_addressee(app, request.headers()).err())
 }
 
 /// The error for a request whose handler has panicked. A write may have been proposed before.
@@ -259,10 +267,12 @@ fn panic_error(method: &Method) -> ApiError {
 }
 
 /// Whether the response needs no headers with the names of nodes. The leader does not read them in
-/// a follower's acknowledgement. A gRPC message already contains the member's id and the term.
+/// a follower's acknowledgement, nor a follower in receipts. A gRPC message already contains the
+/// member's id and the term.
 fn omits_node_headers(route: &str, response: &Response) -> bool {
     response.status().is_success()
-        && (route == Rpc::Replicate.path() || params::is_grpc(response.headers()))
+        && ([Rpc::Replicate.path(), PROPOSE_PATH].contains(&route)
+            || params::is_grpc(response.headers()))
 }
 
 /// Adds the names of this node and the leader, unless the leader has already set them.

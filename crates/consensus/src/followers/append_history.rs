@@ -83,6 +83,15 @@ impl AppendHistory {
         batches.batches.get(position).map(|batch| batch.at)
     }
 
+    /// The bytes of the entries after `upto`, up to `end`. `None` if some of them may be from
+    /// before this process started.
+    pub(crate) fn bytes_between(&self, upto: Option<Index>, end: Option<Index>) -> Option<u64> {
+        let batches = self.lock();
+        let total = |at| batches.batches.get(batches.position_after(at).checked_sub(1)?);
+        let before = total(upto)?.bytes;
+        Some(total(end).map_or(0, |end| end.bytes.saturating_sub(before)))
+    }
+
     /// The entries after `upto`. `None`: all that are known.
     pub(crate) fn backlog_after(&self, upto: Option<Index>) -> Backlog {
         let batches = self.lock();

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bitacora_types::{Index, NodeName, RaftId};
 
+use super::catch_up::CatchUp;
 use super::disk::SpaceLevel;
 
 /// A voter that lacks more entries than this cannot acknowledge a new one soon.
@@ -17,6 +18,10 @@ pub const VOTER_LAG_MAX_ENTRIES: u64 = 10_000;
 /// The same holds for a voter that has lacked an entry for longer than this: its disk may hang
 /// although the node responds.
 const VOTER_LAG_MAX: Duration = Duration::from_secs(10);
+/// A learner may vote when it lacks no more committed bytes than this, and no entry that is older
+/// than this. Then it delays no commit for long (Ongaro's thesis, §4.2.1).
+const PROMOTION_LAG_MAX_BYTES: u64 = 16 << 20;
+pub(crate) const PROMOTION_LAG_MAX: Duration = Duration::from_secs(2);
 
 /// Whether a member responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +59,10 @@ pub struct MemberStatus {
     /// How long it has lacked the first of them. Entries from before this process started do not
     /// count.
     pub lag: Duration,
+    /// The bytes of those that are committed. `None` if some are from before this process started.
+    pub lag_bytes: Option<u64>,
+    /// Its progress, while it responds and is behind.
+    pub catch_up: Option<CatchUp>,
 }
 
 impl MemberStatus {
@@ -81,6 +90,12 @@ impl MemberStatus {
     /// Whether it is nearly up to date.
     pub fn is_caught_up(&self) -> bool {
         self.lag_entries <= VOTER_LAG_MAX_ENTRIES && self.lag <= VOTER_LAG_MAX
+    }
+
+    /// Whether it lacks so little that it may become a voter.
+    pub fn is_ready_to_vote(&self) -> bool {
+        let is_small = self.lag_bytes.is_some_and(|bytes| bytes <= PROMOTION_LAG_MAX_BYTES);
+        is_small && self.lag <= PROMOTION_LAG_MAX
     }
 
     /// Whether a new entry will soon be on its disk.
@@ -161,6 +176,8 @@ impl MemberStatus {
             matched: None,
             lag_entries: 0,
             lag: Duration::ZERO,
+            lag_bytes: Some(0),
+            catch_up: None,
         };
         (1..).zip(text.split(' ')).map(member).collect()
     }

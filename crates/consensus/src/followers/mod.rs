@@ -3,13 +3,16 @@
 //! `members` decide with these records. No I/O, no openraft.
 
 mod append_history;
+mod catch_up;
 mod disk;
 mod member_status;
 mod progress;
 mod snapshot_progress;
 mod vote_history;
 
+pub use self::catch_up::{CatchUp, CatchUpPhase};
 pub use self::disk::{DiskSpace, SpaceLevel};
+pub(crate) use self::member_status::PROMOTION_LAG_MAX;
 pub use self::member_status::{ClusterHealth, Liveness, MemberStatus, VOTER_LAG_MAX_ENTRIES};
 pub use self::progress::LogSync;
 pub(crate) use self::progress::{ProgressTracker, SnapshotTransferGuard};

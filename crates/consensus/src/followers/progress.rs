@@ -23,6 +23,7 @@ use bitacora_types::{Index, Position, RaftId, Term};
 use tokio::sync::watch;
 
 use super::append_history::AppendHistory;
+use super::catch_up::{CatchUp, CatchUpEstimator, CatchUpPhase};
 use super::disk::DiskSpace;
 use super::snapshot_progress::SnapshotProgress;
 use super::vote_history::VoteHistory;
@@ -98,6 +99,7 @@ struct FollowerProgress {
     snapshot: Option<SnapshotProgress>,
     /// The last index of the newest snapshot that it was sent, until it has caught up.
     catches_up_from: Option<Index>,
+    catch_up: CatchUpEstimator,
 }
 
 impl FollowerProgress {
@@ -398,6 +400,22 @@ impl ProgressTracker {
     /// The progress of the snapshot that this leader is sending to `to`.
     pub(crate) fn snapshot_progress(&self, to: RaftId) -> Option<SnapshotProgress> {
         self.table().members.get(&to)?.snapshot
+    }
+
+    /// Records how many entries a member lacks, `None` if it is not behind. Returns its progress.
+    pub(crate) fn observe_catch_up(
+        &self,
+        member: RaftId,
+        lag_entries: Option<u64>,
+        now: Duration,
+    ) -> Option<CatchUp> {
+        let mut table = self.table();
+        let progress = table.members.get_mut(&member)?;
+        let left = match progress.snapshot {
+            Some(snapshot) => lag_entries.and(Some((CatchUpPhase::Snapshot, snapshot.work_left()))),
+            None => lag_entries.map(|entries| (CatchUpPhase::Log, entries)),
+        };
+        progress.catch_up.observe(left, now)
     }
 
     /// The last entry up to `upto` that no follower needs. A follower needs all entries after a

@@ -25,4 +25,10 @@ impl SnapshotProgress {
     pub(crate) const fn new(upto: u64, total: u64) -> Self {
         Self { upto, total, received: 0, decoded: 0 }
     }
+
+    /// The bytes that are still to be received, plus those that are still to be decoded.
+    pub(super) const fn work_left(&self) -> u64 {
+        let to_receive = self.total.saturating_sub(self.received);
+        to_receive.saturating_add(self.total.saturating_sub(self.decoded))
+    }
 }

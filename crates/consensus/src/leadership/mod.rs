@@ -161,7 +161,7 @@ impl Leadership {
                 }
                 _ => Liveness::Suspect,
             };
-            MemberStatus {
+            let seen = MemberStatus {
                 node: member.node,
                 name: member.name.clone(),
                 is_voter: member.is_voter,
@@ -175,7 +175,12 @@ impl Leadership {
                 matched,
                 lag_entries: last.saturating_sub(matched.map_or(0, |has| has.next().get())),
                 lag: lacks_since.map_or(Duration::ZERO, |since| now.saturating_sub(since)),
-            }
+                lag_bytes: followers.appended.bytes_between(matched, status.committed),
+                catch_up: None,
+            };
+            let is_behind = seen.is_alive() && seen.lag_entries > 0 && !seen.is_ready_to_vote();
+            let lag = is_behind.then_some(seen.lag_entries);
+            MemberStatus { catch_up: followers.observe_catch_up(member.node, lag, now), ..seen }
         };
         status.members.iter().map(member_status).collect()
     }

@@ -14,10 +14,7 @@ use bitacora_types::{NodeName, RaftId};
 
 use crate::followers::{ClusterHealth, Liveness, MemberStatus, SpaceLevel};
 
-/// A learner that lacks more entries than this has not caught up.
-pub const LEARNER_LAG_MAX_ENTRIES: u64 = 1_000;
-
-/// A membership change, which are given by their names.
+/// A membership change. Members are given by their names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipChange {
     /// Admits a node as a learner.
@@ -308,12 +305,14 @@ impl ChangePlan {
             self.add_objection(true, format!("{name} does not respond"));
         } else if !learner.has_space() {
             self.add_objection(true, format!("the disk of {name} is full"));
-        } else if learner.lag_entries > LEARNER_LAG_MAX_ENTRIES {
-            let lag = learner.lag_entries;
-            self.add_objection(
-                true,
-                format!("{name} lacks {lag} entries; it becomes a voter when it has caught up"),
+        } else if !learner.is_ready_to_vote() {
+            let entries = learner.lag_entries;
+            let size = learner.lag_bytes.map(|bytes| format!(" ({} MiB)", bytes >> 20));
+            let reason = format!(
+                "{name} lacks {entries} entries{}; it becomes a voter when it has caught up",
+                size.unwrap_or_default()
             );
+            self.add_objection(true, reason);
         }
     }
 
@@ -378,6 +377,8 @@ fn joining_member(name: &NodeName, node: RaftId, is_voter: bool) -> MemberStatus
         matched: None,
         lag_entries: 0,
         lag: Duration::ZERO,
+        lag_bytes: Some(0),
+        catch_up: None,
     }
 }
 
@@ -454,8 +455,11 @@ mod tests {
         assert_eq!(ready.promoted, BTreeSet::from([RaftId::new(4)]));
         assert_eq!(ready.removed_voters, BTreeSet::from([RaftId::new(3)]));
         assert_eq!((ready.after.voters.len(), ready.after.failure_tolerance()), (3, 1));
-        statuses[3].lag_entries = LEARNER_LAG_MAX_ENTRIES + 1;
-        assert!(!plan(&promote, &statuses).unwrap().is_allowed(false));
+        let behind = [(Some(760 << 20), 0), (None, 0), (Some(100), 3)];
+        for (bytes, seconds) in behind {
+            (statuses[3].lag_bytes, statuses[3].lag) = (bytes, Duration::from_secs(seconds));
+            assert!(!plan(&promote, &statuses).unwrap().is_allowed(false), "{bytes:?} {seconds}");
+        }
         let again = plan(&MembershipChange::Promote { name: name("n2") }, &statuses).unwrap();
         assert!(!again.is_allowed(true), "it votes already");
     }

@@ -11,16 +11,13 @@ use bitacora_types::NodeUrl;
 use super::Cluster;
 use super::bootstrap::join::retry_reason;
 use crate::control::{ControlRequest, ControlResponse, send_control_request};
+use crate::followers::PROMOTION_LAG_MAX;
 use crate::raft::MemberAddress;
 use crate::raft::error::StartError;
 use crate::status::{Role, Status};
 
 /// Pause between two rounds.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
-/// How often a learner logs its progress.
-const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(2);
-/// A learner that lacks at most this many entries requests promotion. The leader decides.
-const PROMOTION_LAG_MAX_ENTRIES: u64 = 1_000;
 /// How often a node without a leader asks whether it is still a member.
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -29,8 +26,12 @@ pub(super) struct Reconciler {
     started_at: Duration,
     /// When the others were last asked about this node.
     pub(super) checked_at: Option<Duration>,
-    logged_at: Duration,
-    last_refusal: Option<String>,
+    /// The entries that were committed at a recent time, and that time.
+    target: Option<(u64, Duration)>,
+    /// The last refusal of a promotion that was logged, and when.
+    last_refusal: Option<(String, Duration)>,
+    /// The leader has promoted this node. Its own log may not say so yet.
+    is_promoted: bool,
     /// Another address than this node's own guess that also leads to this node.
     pub(super) verified_alias: Option<NodeUrl>,
     /// The address at which all members that respond have found this node.
@@ -46,8 +47,9 @@ impl Reconciler {
         Self {
             started_at,
             checked_at: None,
-            logged_at: started_at,
+            target: None,
             last_refusal: None,
+            is_promoted: false,
             verified_alias: None,
             agreed_address: None,
             objections: None,
@@ -106,24 +108,25 @@ impl Cluster {
         }
     }
 
-    /// A learner logs its progress, and requests promotion when it has nearly caught up.
+    /// A learner logs its progress, and requests promotion when it has applied what was committed
+    /// a moment ago. The leader decides.
     async fn request_promotion(&self, status: &Status, reconciler: &mut Reconciler) {
         let identity = &self.inner.identity;
         let Some(leader) = status.leader() else { return };
         let has = status.applied.map_or(0, |applied| applied.next().get());
         let all = status.cluster_committed.map_or(0, |committed| committed.next().get());
         let now = self.inner.raft.now();
-        let lag = all.saturating_sub(has);
-        if lag > PROMOTION_LAG_MAX_ENTRIES {
-            if now.saturating_sub(reconciler.logged_at) >= PROGRESS_LOG_INTERVAL {
-                reconciler.logged_at = now;
+        let is_old = |at: Duration| now.saturating_sub(at) >= PROMOTION_LAG_MAX;
+        let (target, set_at) = *reconciler.target.get_or_insert((all, now));
+        if is_old(set_at) {
+            reconciler.target = Some((all, now));
+            if has < target {
                 let percent = has.saturating_mul(100).checked_div(all).unwrap_or_default();
                 tracing::info!(event = "catching_up", has, of = all, percent, "catching up");
             }
-            return;
         }
         let wants = identity.joined.is_some_and(|joined| joined.join_as == JoinAs::Voter);
-        if !wants || status.applied.is_none() {
+        if !wants || reconciler.is_promoted || has < target.max(1) {
             return;
         }
         let request = ControlRequest::Promote {
@@ -134,13 +137,15 @@ impl Cluster {
             .await
         {
             Ok(ControlResponse { retry_reason: None, .. }) => {
+                reconciler.is_promoted = true;
                 tracing::info!(event = "promoted", "this node votes from now on");
             }
             response => {
                 let why = retry_reason(&response);
-                if reconciler.last_refusal.as_ref() != Some(&why) {
+                let is_news = |(last, at): &(String, Duration)| *last != why && is_old(*at);
+                if reconciler.last_refusal.as_ref().is_none_or(is_news) {
                     tracing::info!(event = "not_promoted", %why, "this node does not vote yet");
-                    reconciler.last_refusal = Some(why);
+                    reconciler.last_refusal = Some((why, now));
                 }
             }
         }

@@ -141,8 +141,8 @@ pub enum BarrierError {
     #[error("this node does not lead")]
     NotLeader,
     /// A majority did not confirm this node's leadership.
-    #[error("no majority confirmed the leadership: {0}")]
-    NoQuorum(String),
+    #[error("no majority confirmed the leadership")]
+    NoQuorum,
     /// Consensus has stopped; the node is about to exit.
     #[error("consensus has stopped: {0}")]
     Stopped(String),
@@ -153,9 +153,7 @@ impl From<RaftError<TypeConfig, LinearizableReadError<TypeConfig>>> for BarrierE
         match error {
             RaftError::Fatal(fatal) => Self::Stopped(fatal.to_string()),
             RaftError::APIError(LinearizableReadError::ForwardToLeader(_)) => Self::NotLeader,
-            RaftError::APIError(LinearizableReadError::QuorumNotEnough(error)) => {
-                Self::NoQuorum(error.to_string())
-            }
+            RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => Self::NoQuorum,
         }
     }
 }

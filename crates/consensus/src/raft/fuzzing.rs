@@ -76,6 +76,12 @@ pub(crate) fn check_message(kind: u8, body: &Bytes) {
         9 => {
             check_round_trip(body, false, codec::decode_snapshot_meta, codec::encode_snapshot_meta);
         }
+        15 => check_round_trip(
+            body,
+            true,
+            messages::decode_read_index_response,
+            messages::encode_read_index_response,
+        ),
         _ => check_round_trip(body, false, codec::decode_entry, codec::encode_entry),
     }
 }

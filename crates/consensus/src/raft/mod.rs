@@ -1,5 +1,5 @@
 //! Raft: openraft over this project's log, state and network. Only this directory uses openraft.
-//! `node` has the entry points for proposals and reads.
+//! `node` has the entry points for proposals, and `read_index` those for reads.
 
 mod acks;
 mod activity;
@@ -11,6 +11,7 @@ mod network;
 mod node;
 mod proposal_gate;
 mod read_barrier;
+mod read_index;
 mod runtime;
 pub mod snapshot;
 mod start;
@@ -32,6 +33,7 @@ pub(crate) use self::node::POLL_INTERVAL;
 pub use self::node::{CommittedProposal, DiskBacklog, Raft};
 pub(crate) use self::storage::initial_files::{FirstNode, write_initial_files};
 pub use self::storage::log_reader::{EntryKind, LogEntry};
+pub use self::storage::outcome_capture::OutcomeCapture;
 #[cfg(test)]
 pub(crate) use self::types::Membership;
 #[cfg(any(test, feature = "test-util"))]

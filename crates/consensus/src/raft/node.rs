@@ -1,4 +1,4 @@
-//! Raft on this node: proposals, read barriers and status.
+//! Raft on this node: proposals and status.
 //!
 //! # Invariants
 //! - A proposal is acknowledged only after a majority has it on disk and it is applied on this
@@ -18,23 +18,24 @@ use bitacora_telemetry::TraceContext;
 use bitacora_types::{Index, Position, RaftId, Term};
 use bytes::Bytes;
 use futures_util::StreamExt;
+use openraft::RaftMetrics;
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::WatchReceiver;
 use openraft::impls::ProgressResponder;
 use openraft::metrics::RaftServerMetrics;
-use openraft::{RaftMetrics, ReadPolicy};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::activity::RecentWrites;
 use super::election::leader_contact::LeaderContact;
-use super::error::{BarrierError, ProposeError};
+use super::error::ProposeError;
 use super::membership::address_book::AddressBook;
 use super::membership::view::MembershipCache;
 use super::proposal_gate::ProposalGate;
 use super::read_barrier::ReadBarriers;
 use super::snapshot::receive::SnapshotReceiver;
 use super::storage::log_storage::LogStorage;
+use super::storage::outcome_capture::OutcomeCapture;
 use super::storage::state_machine::StateMachine;
 use super::types::{Payload, SnapshotMeta, StoredMembership, TypeConfig, position};
 use super::write_phases::WritePhases;
@@ -68,7 +69,9 @@ pub(super) struct Inner {
     pub(super) memberships: MembershipCache,
     pub(super) leader: LeaderContact,
     pub(super) gate: ProposalGate,
-    pub(super) barriers: ReadBarriers,
+    /// The rounds in which this node asks a majority, and those in which it asks the leader.
+    pub(super) confirmations: ReadBarriers,
+    pub(super) read_index_requests: ReadBarriers,
     pub(super) incoming: SnapshotReceiver,
     pub(super) recent_writes: RecentWrites,
 }
@@ -190,22 +193,10 @@ impl Raft {
         phases
     }
 
-    /// Waits until everything that was acknowledged anywhere before this call is applied on this
-    /// node.
-    ///
-    /// # Errors
-    /// Returns an error if this node is not the leader, no majority confirms it, or consensus has
-    /// stopped.
-    pub async fn read_barrier(&self) -> Result<(), BarrierError> {
-        let confirm = || {
-            let raft = self.inner.openraft.clone();
-            async move {
-                let barrier = raft.get_read_linearizer(ReadPolicy::ReadIndex).await?;
-                let ready = barrier.await_ready(&raft).await;
-                ready.map(|_| ()).map_err(|fatal| BarrierError::Stopped(fatal.to_string()))
-            }
-        };
-        self.inner.barriers.join_next_round(&self.inner.context.tasks, confirm).await
+    /// Starts to wait for the outcome of a transaction that another node will propose with the kind
+    /// [`bitacora_state::command::txn::TxnKind::Tagged`] and the tag of the result.
+    pub fn capture_outcome(&self) -> OutcomeCapture {
+        self.inner.machine.captures().register(self.inner.context.os.random.next_u64())
     }
 
     /// The span of the batch that wrote an entry, if that span is not in the entry's own trace.

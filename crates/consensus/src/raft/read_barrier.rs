@@ -1,8 +1,12 @@
-//! Read barriers: concurrent reads share one quorum round trip.
+//! Read barriers: concurrent reads share one round trip.
 //!
-//! A read is linearizable if a majority confirms the leader after the read arrived (Raft's
-//! `ReadIndex`, Ongaro's thesis §6.4). All reads that arrive before a round starts share its
-//! result. While one round is in flight, reads accumulate for the next.
+//! A read is linearizable if it sees the leader's commit index, and a majority confirms the leader
+//! after the read arrived (Raft's `ReadIndex`, Ongaro's thesis §6.4). The leader asks a majority;
+//! any other node asks the leader.
+//!
+//! # Invariants
+//! - RB1 A read shares only a round that starts after the read has arrived. While one round is in
+//!   flight, reads accumulate for the next.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
@@ -10,15 +14,19 @@ use std::time::Duration;
 
 use bitacora_os::lock;
 use bitacora_tasks::{OnError, Tasks};
-use tokio::sync::watch;
+use bitacora_types::Index;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
 use super::error::BarrierError;
 
 /// How long a round waits for the previous one to finish.
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(5);
+/// Maximum rounds in flight. Each may need a connection.
+const ROUNDS_MAX: usize = 16;
 
-type BarrierResult = Result<(), BarrierError>;
+/// The read index.
+pub(super) type BarrierResult = Result<Index, BarrierError>;
 /// The result that some reads share.
 type Round = watch::Receiver<Option<BarrierResult>>;
 
@@ -26,12 +34,20 @@ type Round = watch::Receiver<Option<BarrierResult>>;
 #[derive(Default)]
 pub(super) struct ReadBarriers(Arc<Rounds>);
 
-#[derive(Default)]
 struct Rounds {
     /// New reads join this round. `None` until a read arrives after the last round started.
     next: Mutex<Option<Round>>,
     /// Held while a round is in flight.
     in_flight: tokio::sync::Mutex<()>,
+    /// For the rounds that overlap with it.
+    permits: Semaphore,
+}
+
+impl Default for Rounds {
+    fn default() -> Self {
+        let permits = Semaphore::new(ROUNDS_MAX);
+        Self { next: Mutex::default(), in_flight: tokio::sync::Mutex::default(), permits }
+    }
 }
 
 impl ReadBarriers {
@@ -68,7 +84,8 @@ impl Rounds {
         // First, other requests that have already come can join.
         tokio::task::yield_now().await;
         let _guard = timeout(BATCH_WAIT_MAX, self.in_flight.lock()).await;
-        // A read that arrives from now on needs another round.
+        let _permit = self.permits.acquire().await;
+        // A read that arrives from now on needs another round (RB1).
         lock(&self.next).take();
         // Both branches are cancel-safe. The round ends with the deadline of its last read.
         tokio::select! {
@@ -84,8 +101,10 @@ impl Rounds {
 mod tests {
     use super::*;
 
+    const INDEX: Index = Index::new(7);
+
     #[tokio::test]
-    async fn reads_share_a_round_only_if_they_arrive_before_it_starts() {
+    async fn reads_share_a_round_only_if_they_arrive_before_it_starts_rb1() {
         let (barriers, tasks) = (ReadBarriers::default(), Tasks::new());
         let (started, mut rounds) = watch::channel(0);
         let join = || {
@@ -93,16 +112,16 @@ mod tests {
             barriers.join_next_round(&tasks, move || async move {
                 started.send_modify(|rounds| *rounds += 1);
                 tokio::task::yield_now().await;
-                Ok(())
+                Ok(INDEX)
             })
         };
         let (first, second) = (join(), join());
         drop(first);
-        assert_eq!((second.await, *rounds.borrow()), (Ok(()), 1));
+        assert_eq!((second.await, *rounds.borrow()), (Ok(INDEX), 1));
         let (third, fourth) = (join(), join());
         rounds.wait_for(|rounds| *rounds == 2).await.unwrap();
         let responses = tokio::join!(third, fourth, join(), join());
-        assert_eq!(responses, (Ok(()), Ok(()), Ok(()), Ok(())));
+        assert_eq!(responses, (Ok(INDEX), Ok(INDEX), Ok(INDEX), Ok(INDEX)));
         assert_eq!(*rounds.borrow(), 3, "the last two arrived while it was in flight");
     }
 }

@@ -18,7 +18,9 @@ pub(super) fn describe_command(command: Option<&Command>, language: LogLanguage)
         Some(Command::Txn(txn)) => match txn.kind {
             TxnKind::Write => ("set", "guardar", written_keys(txn)),
             TxnKind::Batch => ("batch", "lote", written_keys(txn)),
-            TxnKind::General => ("transaction", "transacción", written_keys(txn)),
+            TxnKind::General | TxnKind::Tagged(_) => {
+                ("transaction", "transacción", written_keys(txn))
+            }
         },
         Some(_) => ("internal command", "operación interna", Vec::new()),
         None => ("new term or new members", "nuevo término o nuevos miembros", Vec::new()),

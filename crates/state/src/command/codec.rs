@@ -42,6 +42,7 @@ const KIND_PUT_WITH_EXPIRY: u8 = 9;
 const KIND_WITH_PRINCIPAL: u8 = 10;
 const KIND_CREATE_TOKEN: u8 = 11;
 const KIND_REMOVE_TOKEN: u8 = 12;
+const KIND_TAGGED_TXN: u8 = 13;
 
 /// Why bytes cannot be decoded as a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -108,6 +109,7 @@ const fn command_kind(command: &Command) -> u8 {
         Command::Delete { .. } => KIND_DELETE,
         Command::Txn(txn) => match txn.kind {
             TxnKind::General => KIND_TXN,
+            TxnKind::Tagged(_) => KIND_TAGGED_TXN,
             TxnKind::Write => KIND_WRITE,
             TxnKind::Batch => KIND_BATCH,
         },
@@ -139,7 +141,12 @@ fn put_body(out: &mut BytesMut, command: &Command) {
             put_precondition(out, *precondition);
             put_key(out, key);
         }
-        Command::Txn(txn) => txn::put_txn(out, txn),
+        Command::Txn(txn) => {
+            if let TxnKind::Tagged(tag) = txn.kind {
+                out.put_u64_le(tag);
+            }
+            txn::put_txn(out, txn);
+        }
         Command::Upgrade { format } => out.put_u8(format.get()),
         Command::Idempotent { id, command } => {
             put_text(out, id.as_str());
@@ -303,6 +310,10 @@ impl<'a> Decoder<'a> {
             }
             KIND_BATCH => Command::Txn(Txn { kind: TxnKind::Batch, ..self.txn(0)? }),
             KIND_TXN => Command::Txn(self.txn(0)?),
+            KIND_TAGGED_TXN => {
+                let kind = TxnKind::Tagged(self.u64("tag")?);
+                Command::Txn(Txn { kind, ..self.txn(0)? })
+            }
             unknown => return Err(DecodeError::UnknownKind(unknown)),
         })
     }

@@ -21,6 +21,8 @@ pub enum TxnKind {
     /// Returns the result of each operation. All nested transactions have this kind.
     #[default]
     General,
+    /// Like `General`, with a number by which the node that forwarded it recognizes its entry.
+    Tagged(u64),
     /// `POST /write`.
     Write,
     /// `POST /v1/batch`.
@@ -49,6 +51,14 @@ impl Txn {
         };
         let ops = self.then.iter().chain(&self.otherwise).map(count);
         ops.fold(self.conditions.len(), usize::saturating_add)
+    }
+
+    /// Whether an operation of either branch matches, nested ones included.
+    pub fn has_op(&self, matches: fn(&TxnOp) -> bool) -> bool {
+        self.then.iter().chain(&self.otherwise).any(|op| match op {
+            TxnOp::Txn(txn) | TxnOp::Branch(txn) => txn.has_op(matches),
+            op => matches(op),
+        })
     }
 
     /// How much space it may need.
@@ -332,6 +342,14 @@ pub struct TxnResult {
 }
 
 impl TxnResult {
+    /// Whether no result is [`TxnOpResult::Evicted`].
+    pub fn is_complete(&self) -> bool {
+        self.results.iter().all(|result| match result {
+            TxnOpResult::Txn(nested) => nested.is_complete(),
+            result => !matches!(result, TxnOpResult::Evicted),
+        })
+    }
+
     /// The results of all `Scan` operations, nested ones included.
     pub fn snapshots(&self) -> Vec<&KeySnapshot> {
         let snapshots = self.results.iter().flat_map(|result| match result {

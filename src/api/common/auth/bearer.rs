@@ -2,28 +2,24 @@
 
 use std::time::Duration;
 
-use axum::http::{HeaderMap, Request, Uri, header};
+use axum::http::{HeaderMap, header};
 use bitacora_security::certificates::CertificateAuthority;
 use bitacora_security::keyring::Keyring;
 use bitacora_security::secret::KeyId;
 use bitacora_security::token::TokenText;
 use bitacora_types::TokenId;
-use bytes::Bytes;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use super::access::{Access, DATA_MAX_AGE, Permission, token_needed_error};
 use super::policy::AuthPolicy;
 use crate::api::App;
 use crate::api::common::error::ApiError;
-use crate::api::common::forward::{self, Served};
 use crate::store::{Consistency, ErrorCode};
 
 /// How long a node that does not know a token waits for newer data.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between checks of the node's staleness.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// A cheap query whose response has the index of the leader's newest entry.
-const INDEX_PROBE_PATH: &str = "/v1/kv?limit=1&prefix=%00";
 
 /// Parses the token in the `Authorization` header, if there is one.
 pub(crate) fn parse_authorization(headers: &HeaderMap) -> Result<Option<TokenText>, ApiError> {
@@ -67,7 +63,9 @@ pub(crate) async fn resolve_access(
         return find_admin_key(&app.auth, &text).map(Access::Admin).ok_or_else(unknown);
     }
     if may_wait && app.store.token(id).is_none() {
-        catch_up(app, deadline).await.ok_or_else(partitioned_error)?;
+        // It may be new. Every client can send wrong tokens, but their barriers share one message.
+        let barrier = app.store.read_barrier(Consistency::Linearizable, deadline);
+        barrier.await.map_err(|_| partitioned_error())?;
     }
     loop {
         let age = app.store.staleness().unwrap_or(Duration::MAX);
@@ -91,27 +89,4 @@ fn partitioned_error() -> ApiError {
     let reason = "this node is cut off, so it cannot know whether the token is still valid; ask \
                another node";
     ApiError::new(ErrorCode::NotReady, reason).with_retry_after(Duration::from_secs(1))
-}
-
-/// Waits until this node knows all issued tokens. It gets the index from the leader, because local
-/// staleness excludes the time that a message spent in transit.
-async fn catch_up(app: &App, deadline: Instant) -> Option<()> {
-    // Every client can send wrong tokens. They must keep neither the leader busy nor others
-    // waiting, so all requests that arrived before a query share its response.
-    let arrived = Instant::now();
-    let mut synced_at = timeout_at(deadline, app.caches.tokens_synced_at.lock()).await.ok()?;
-    if *synced_at > Some(arrived) {
-        return Some(());
-    }
-    let (queried_at, (mut head, ())) = (Instant::now(), Request::new(()).into_parts());
-    head.uri = Uri::from_static(INDEX_PROBE_PATH);
-    let routed = forward::Request::new(&head, Bytes::new(), deadline, true);
-    let confirm = || app.store.read_barrier(Consistency::Linearizable, deadline);
-    if let Served::Forwarded(response) =
-        forward::serve_or_forward(app, &routed, confirm).await.ok()?
-    {
-        app.store.wait_until_applied(forward::response_index(&response)?, deadline).await.ok()?;
-    }
-    *synced_at = Some(queried_at);
-    Some(())
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::http::{HeaderMap, Method};
+use axum::http::Method;
 use axum::response::Response;
 use bitacora_tasks::OnError;
 use bitacora_types::NodeName;
@@ -25,7 +25,7 @@ use crate::api::common::fields::to_json;
 use crate::api::common::forward;
 use crate::api::common::receipt::{self, AckJson, rounded_ms};
 use crate::store::doctor::Report;
-use crate::store::{Ack, LogSync, Member, StoreError, VoteRecord, WriteTimeline};
+use crate::store::{Ack, LogSync, Member, StoreError, VoteRecord, VoterAck, WriteTimeline};
 
 /// The path at which each member reports its activity.
 pub(crate) const NODE_ACTIVITY_PATH: &str = "/v1/node/activity";
@@ -74,12 +74,8 @@ pub(crate) struct RecentVote {
 }
 
 /// `GET /v1/node/activity`.
-pub(crate) async fn node_activity(
-    State(app): State<App>,
-    headers: HeaderMap,
-) -> Result<Response, ApiError> {
-    forward::check_addressee(&app, &headers)?;
-    Ok(receipt::json_response(to_json(&local_activity(&app))))
+pub(crate) async fn node_activity(State(app): State<App>) -> Response {
+    receipt::json_response(to_json(&local_activity(&app)))
 }
 
 fn local_activity(app: &App) -> Activity {
@@ -99,7 +95,7 @@ fn recent_write(WriteTimeline { position, phases, acks, quorum }: &WriteTimeline
     let after = |at: Duration| rounded_ms(at.saturating_sub(phases.proposed_at));
     let ack = |(ack, sent): &(Ack, Option<Duration>)| AckJson {
         sent_ms: sent.map(rounded_ms),
-        ..ack.into()
+        ..AckJson::from(&VoterAck::from(ack.clone()))
     };
     RecentWrite {
         index: position.index.get(),

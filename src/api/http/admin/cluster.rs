@@ -17,7 +17,7 @@ use crate::api::common::forward;
 use crate::api::common::params::{self, Param, Params};
 use crate::api::{App, FaultInjector};
 use crate::store::{
-    ClusterHealth, Member, MemberStatus, Role, SnapshotProgress, SpaceLevel, Status,
+    CatchUp, ClusterHealth, Member, MemberStatus, Role, SnapshotProgress, SpaceLevel, Status,
 };
 
 /// Default time that a follower waits for the leader's view before it responds with its own.
@@ -107,6 +107,7 @@ pub(crate) struct ClusterMember {
     counts: Option<bool>,
     match_index: Option<u64>,
     lag_entries: Option<u64>,
+    catch_up: Option<CatchUp>,
     last_ack_ms: Option<u64>,
     snapshot: Option<SnapshotProgress>,
     faults: Option<Vec<Fault>>,
@@ -239,6 +240,7 @@ fn member(app: &App, member: &Member, status: Option<&MemberStatus>) -> ClusterM
         counts: status.map(MemberStatus::is_healthy),
         match_index: status.and_then(|status| status.matched).map(Index::get),
         lag_entries: status.and_then(MemberStatus::known_lag_entries),
+        catch_up: status.and_then(|status| status.catch_up),
         last_ack_ms: status.and_then(|status| status.since_last_contact).map(whole_ms),
         snapshot: app.store.snapshot_progress(member),
         faults: injector.map(FaultInjector::active_faults),

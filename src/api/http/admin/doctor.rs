@@ -25,7 +25,7 @@ use crate::api::common::forward;
 use crate::api::common::params::{self, Param, Params};
 use crate::api::{App, FaultInjector};
 use crate::store::doctor::{self, Finding, MemberReport, Options, Report, Security, Severity};
-use crate::store::{Member, MemberStatus, SpaceLevel, StateView};
+use crate::store::{CatchUp, Member, MemberStatus, SpaceLevel, StateView};
 
 /// Maximum time for the report of one member.
 pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -65,6 +65,7 @@ pub(crate) struct DiagnosedMember {
     answers: bool,
     acknowledges: Option<bool>,
     lag_entries: Option<u64>,
+    catch_up: Option<CatchUp>,
     last_ack_ms: Option<f64>,
     round_trip_ms: f64,
     clock_ahead_ms: Option<i64>,
@@ -300,6 +301,7 @@ fn diagnosed_member(member_report: &MemberReport, cluster: &str) -> DiagnosedMem
         answers: is_present,
         acknowledges: seen.map(MemberStatus::is_alive),
         lag_entries: lag,
+        catch_up: seen.and_then(|seen| seen.catch_up),
         last_ack_ms: seen.and_then(|seen| seen.since_last_contact).map(ms),
         round_trip_ms: ms(member_report.round_trip),
         clock_ahead_ms: member_report.clock_ahead_ms,

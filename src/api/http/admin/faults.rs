@@ -125,7 +125,6 @@ fn injector(app: &App) -> Result<&FaultInjector, ApiError> {
 /// Reads a request. If it names another member, that member serves it. Otherwise returns the body.
 async fn route(app: &App, request: Request) -> Result<Served<Bytes>, ApiError> {
     let (head, incoming) = request.into_parts();
-    forward::check_addressee(app, &head.headers)?;
     let mut params = Params::parse(&head.uri)?;
     let name = params.text("node")?.filter(|name| name != app.node_info.name.as_str());
     let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;

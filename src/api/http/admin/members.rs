@@ -18,6 +18,7 @@ use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::params::{self, Param, ParamKind, Params};
 use crate::api::common::plan::{self, PlanJson};
+use crate::api::common::route::RETRY_DELAY;
 use crate::store::{
     ChangeError, ChangePlan, ErrorCode, InviteError, MembershipChange, StoreError, TransferError,
     WriteOutcome,
@@ -243,13 +244,13 @@ async fn change(
                 .await;
             changed.map(|changed| plan_response(&changed.plan, options, Some(changed.index)))
         };
-        let is_in_time = Instant::now() + forward::RETRY_DELAY < options.deadline;
+        let is_in_time = Instant::now() + RETRY_DELAY < options.deadline;
         match done {
             // This node may have transferred leadership because the change removes it. The next
             // leader decides.
             Err(error @ (ChangeError::NotLeader | ChangeError::Deposed)) if is_in_time => {
                 may_be_applied |= matches!(error, ChangeError::Deposed);
-                tokio::time::sleep(forward::RETRY_DELAY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(_) if may_be_applied => return Err(ChangeError::Deposed.into()),
             done => return Ok(done?.into_response()),

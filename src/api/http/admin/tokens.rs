@@ -24,8 +24,8 @@ use crate::api::common::forward::{self, Served};
 use crate::api::common::params::{self, Params};
 use crate::api::common::{body, receipt};
 use crate::api::http::data::leases;
-use crate::api::http::data::put::{self, WriteEndpoint};
-use crate::store::{Consistency, ErrorCode, Token, WriteOutcome};
+use crate::api::http::data::put;
+use crate::store::{ErrorCode, Token, WriteOptions};
 
 /// The default lifetime of a token.
 const TTL_DEFAULT: Duration = Duration::from_hours(90 * 24);
@@ -113,31 +113,39 @@ pub(crate) struct RevokedToken {
 
 /// `POST /v1/tokens`.
 pub(crate) async fn create(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    let mut created = None;
-    let build = |head: &Parts, body: Bytes, _: &mut Params| {
-        params::refuse_precondition(&head.headers)?;
-        let why = "not possible here: a token is shown only once. If the response is lost, revoke \
-                   the token and create it again";
-        params::refuse_idempotency_key(&head.headers, why)?;
-        let (new, text) = build(&app, &body)?;
-        created = Some((new.clone(), text));
-        Ok(Command::Token(TokenChange::Create(new)))
-    };
-    let done = put::perform_write(&app, WriteEndpoint::default(), request, build).await;
-    let done = match done.map_err(ApiError::with_default_outcome)? {
+    create_on_leader(&app, request).await.map_err(ApiError::with_default_outcome)
+}
+
+/// Only the leader knows the time on which a majority agrees.
+async fn create_on_leader(app: &App, request: Request) -> Result<Response, ApiError> {
+    let (head, body) = request.into_parts();
+    params::refuse_precondition(&head.headers)?;
+    let why = "not possible here: a token is shown only once. If the response is lost, revoke the \
+               token and create it again";
+    params::refuse_idempotency_key(&head.headers, why)?;
+    let mut params = Params::parse(&head.uri)?;
+    let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
+    let (acks, may_forward) = (params.acks()?, params.flag("forward", true)?);
+    params.refuse_unknown(params::WRITE)?;
+    let body = body::read(body, &head, app, deadline).await?;
+    let (new, text) = build(app, &body)?;
+    let command = Command::Token(TokenChange::Create(new.clone()));
+    let options = WriteOptions { acks, ..put::write_options(app, &head, deadline) };
+    let routed = forward::Request::new(&head, body, deadline, may_forward);
+    let done = match forward::serve_or_forward(app, &routed, || app.store.write(&command, &options))
+        .await?
+    {
         Served::Local(done) => done,
         Served::Forwarded(response) => return Ok(response),
     };
-    let refused = |code, detail: &str| {
-        Err(ApiError::new(code, detail).with_outcome(WriteOutcome::NotApplied))
-    };
-    match (&done.outcome, created) {
-        (Outcome::Token(TokenOutcome::Applied), Some((new, text))) => {
+    let refused = |code, detail: &str| Err(ApiError::new(code, detail));
+    match done.outcome {
+        Outcome::Token(TokenOutcome::Applied) => {
             let (token, index) = (text.as_str().to_owned(), done.position.index.get());
             let details = describe(&new.name, &new.rights, new.expires_unix_ms);
             Ok(receipt::json_response(to_json(&CreatedToken { details, token, index })))
         }
-        (Outcome::Token(TokenOutcome::TooMany), _) => refused(
+        Outcome::Token(TokenOutcome::TooMany) => refused(
             ErrorCode::ChangeRefused,
             "there are 10,000 tokens, and cannot be more; revoke some",
         ),
@@ -232,7 +240,7 @@ pub(crate) async fn revoke(State(app): State<App>, head: Parts) -> Result<Respon
     let routed = forward::Request::new(&head, Bytes::new(), deadline, may_forward);
     let principal = Access::from_extensions(&app, &head.extensions).principal();
     let revoke = async || {
-        app.store.read_barrier(Consistency::Linearizable, deadline).await?;
+        app.store.confirm_leadership(deadline).await?;
         app.store.revoke_token(&name, principal.clone(), deadline).await
     };
     match forward::serve_or_forward(&app, &routed, revoke)

@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_admission::Class;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_telemetry::metrics::ReadResult;
 use bitacora_types::{Index, Key, Value};
-use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -23,15 +22,14 @@ use crate::api::common::auth::access::Access;
 use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::{self, Item, item, to_json};
-use crate::api::common::forward::{self, Served};
-use crate::api::common::names::{FORWARDED_BY, KV_PREFIX};
+use crate::api::common::names::KV_PREFIX;
 use crate::api::common::on_drop::OnDrop;
 use crate::api::common::params::{
     self, CONSISTENCY, FORWARD, Param, ParamKind, Params, TIMEOUT, TIMEOUT_MAX,
 };
 use crate::api::common::read::{self, record_read, set_freshness_headers};
 use crate::api::common::request_trace::trace_context;
-use crate::api::common::{feed, receipt};
+use crate::api::common::{feed, receipt, route};
 use crate::store::{Consistency, ErrorCode, ListPage, ReadOutput, StoreError};
 
 pub(crate) const MAX_STALENESS: Param = Param::new(
@@ -105,7 +103,8 @@ pub(crate) struct ReadOptions {
     pub at: Option<Index>,
     /// The deadline of the client.
     pub deadline: Instant,
-    may_forward: bool,
+    /// If false, a follower redirects a read that needs the leader's confirmation.
+    pub may_forward: bool,
 }
 
 impl ReadOptions {
@@ -157,10 +156,7 @@ async fn value(app: &App, head: &Parts) -> Result<Response, ApiError> {
     // `long_poll` has read this parameter.
     params.duration("wait")?;
     params.refuse_unknown(GET_PARAMS)?;
-    let options = match wait_or_forward_read(app, head, options).await? {
-        Served::Local(options) => options,
-        Served::Forwarded(response) => return Ok(response),
-    };
+    let options = wait_until_fresh(app, head, options).await?;
     let read = match options.at {
         None => app.store.get(&key, options.consistency),
         Some(at) => {
@@ -200,8 +196,7 @@ fn content_type(value: &Value) -> HeaderValue {
 /// the key is read as always, so the response is as fresh as the client asks for.
 async fn long_poll(app: &App, head: &Parts, key: &Key) -> Result<Duration, ApiError> {
     let max_wait = Params::parse(&head.uri)?.duration("wait")?.unwrap_or_default();
-    // The node that has forwarded the request has waited.
-    if max_wait.is_zero() || head.headers.contains_key(FORWARDED_BY) {
+    if max_wait.is_zero() {
         return Ok(Duration::ZERO);
     }
     if max_wait > TIMEOUT_MAX {
@@ -256,10 +251,7 @@ pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response
     let (limit, keys_only) = (params.limit()?, params.flag("keys_only", false)?);
     params.refuse_unknown(LIST_PARAMS)?;
     let ReadOptions { consistency, at, deadline, .. } =
-        match wait_or_forward_read(&app, &head, options).await? {
-            Served::Local(options) => options,
-            Served::Forwarded(response) => return Ok(response),
-        };
+        wait_until_fresh(&app, &head, options).await?;
     let read = match at {
         None => app.store.list(&keys, limit, consistency),
         Some(at) => {
@@ -339,61 +331,52 @@ fn encode_ndjson(read: &ReadOutput<ListPage>, keys_only: bool) -> String {
     text
 }
 
-/// Waits until this node may serve a read, or forwards it.
-pub(crate) async fn wait_or_forward_read(
+/// Waits until this node may serve a read. Returns the options with the consistency that it has.
+pub(crate) async fn wait_until_fresh(
     app: &App,
     head: &Parts,
     options: ReadOptions,
-) -> Result<Served<ReadOptions>, ApiError> {
-    let abandoned = OnDrop::new(|| {
+) -> Result<ReadOptions, ApiError> {
+    // Also if the client disconnects.
+    let failed = OnDrop::new(|| {
         app.metrics.api.reads.increment(read::metric_label(options.consistency), ReadResult::Error);
     });
-    let routed = forward::Request::new(head, Bytes::new(), options.deadline, options.may_forward);
-    // Also for `HEAD`: axum drops the body of the response.
-    let routed = forward::Request { method: &Method::GET, ..routed };
-    let prepared = ensure_fresh(app, &routed, options).await;
+    let consistency = ensure_fresh(app, head, options).await?;
     // The token may have become invalid before this node was up to date.
-    let check =
-        |_: &Served<ReadOptions>| Access::from_extensions(app, &head.extensions).revalidate(app);
-    let prepared = prepared.and_then(|prepared| Ok(check(&prepared).map(|()| prepared)?));
-    abandoned.disarm();
-    if prepared.is_err() {
-        app.metrics.api.reads.increment(read::metric_label(options.consistency), ReadResult::Error);
-    }
-    prepared
+    Access::from_extensions(app, &head.extensions).revalidate(app)?;
+    failed.disarm();
+    Ok(ReadOptions { consistency, ..options })
 }
 
-/// Serves the read locally if the state is fresh enough, otherwise on the leader.
+/// A stale read becomes linearizable if the state is too old.
 async fn ensure_fresh(
     app: &App,
-    request: &forward::Request<'_>,
+    head: &Parts,
     options: ReadOptions,
-) -> Result<Served<ReadOptions>, ApiError> {
+) -> Result<Consistency, ApiError> {
+    let ReadOptions { mut consistency, deadline, .. } = options;
     if let Some(at) = options.at {
-        let needed = at.max(options.min_index.unwrap_or_default());
-        app.store.wait_until_applied(needed, request.deadline).await?;
-        return Ok(Served::Local(options));
+        app.store
+            .wait_until_applied(at.max(options.min_index.unwrap_or_default()), deadline)
+            .await?;
+        return Ok(consistency);
     }
-    let mut consistency = options.consistency;
     if consistency == Consistency::Stale {
         let is_fresh = || app.store.is_fresh(options.max_staleness);
-        // A forwarded read needs the leader's state, not that of any fresh node.
-        if is_fresh() && !request.headers.contains_key(FORWARDED_BY) {
-            wait_for_index(app, options, request.deadline).await?;
+        if is_fresh() {
+            wait_for_index(app, options, deadline).await?;
             if is_fresh() {
-                return Ok(Served::Local(options));
+                return Ok(consistency);
             }
         }
         consistency = Consistency::Linearizable;
     }
-    let barrier = || app.store.read_barrier(consistency, request.deadline);
-    match forward::serve_or_forward(app, request, barrier).await? {
-        Served::Forwarded(response) => Ok(Served::Forwarded(response)),
-        Served::Local(()) => {
-            wait_for_index(app, options, request.deadline).await?;
-            Ok(Served::Local(ReadOptions { consistency, ..options }))
-        }
+    if !options.may_forward {
+        route::require_leader(app, &head.uri, deadline).await?;
     }
+    let consistency = app.store.read_barrier(consistency, deadline).await?;
+    wait_for_index(app, options, deadline).await?;
+    Ok(consistency)
 }
 
 async fn wait_for_index(

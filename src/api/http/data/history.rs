@@ -14,7 +14,6 @@ use crate::api::common::auth::access::Access;
 use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::to_json;
-use crate::api::common::forward::Served;
 use crate::api::common::names::HISTORY_PREFIX;
 use crate::api::common::params::{self, Param, ParamKind};
 use crate::api::common::{read, receipt};
@@ -60,9 +59,7 @@ pub(crate) async fn history(State(app): State<App>, head: Parts) -> Result<Respo
     let limit = params.limit()?;
     let before = params.number("before", 0, u64::MAX)?.map(Index::new);
     params.refuse_unknown(HISTORY_PARAMS)?;
-    if let Served::Forwarded(response) = get::wait_or_forward_read(&app, &head, options).await? {
-        return Ok(response);
-    }
+    get::wait_until_fresh(&app, &head, options).await?;
     if options.at.is_some() {
         return Err(params::bad_parameter("at", "not possible for a history; use before="));
     }

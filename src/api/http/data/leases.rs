@@ -2,6 +2,7 @@
 //! `POST …/keepalive` of a single one.
 
 use axum::extract::{Request, State};
+use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use bitacora_state::command::txn::{TxnOp, TxnOpResult};
@@ -92,31 +93,31 @@ async fn write(
     build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
 ) -> Response {
     let id = params::path_suffix(request.uri(), LEASES_PREFIX).parse().ok();
-    let principal = Access::from_extensions(app, request.extensions()).principal();
+    let (head, body) = request.into_parts();
+    let request = Request::from_parts(head.clone(), body);
     let done = match put::perform_write(app, WriteEndpoint::default(), request, build).await {
-        Ok(Served::Local(receipt)) => receipt,
-        Ok(Served::Forwarded(response)) => return response,
+        Ok(receipt) => receipt,
         Err(error) => return error.with_default_outcome().into_response(),
     };
     let result = if let Outcome::Txn(txn) = &done.outcome { txn.results.first() } else { None };
     let missing = match (result, id) {
-        // The first response was lost, and the lease may have expired since then.
-        (Some(TxnOpResult::Granted { lease }), _)
-            if done.is_duplicate
-                && matches!(
-                    app.store.keep_alive(principal.as_ref(), *lease),
-                    Err(StoreError::NoSuchLease(_))
-                ) =>
-        {
-            *lease
-        }
         (Some(TxnOpResult::Granted { lease }), _) => {
-            return receipt::response_with_lease(&done, &lease.to_string());
+            // The first response was lost, and the lease may have expired since then.
+            if !done.is_duplicate || !Box::pin(has_ended(app, head, *lease)).await {
+                return receipt::response_with_lease(&done, &lease.to_string());
+            }
+            *lease
         }
         (Some(TxnOpResult::Revoked { keys: None }), Some(id)) => id,
         _ => return receipt::response(&done, false),
     };
     ApiError::from(StoreError::NoSuchLease(missing)).with_default_outcome().into_response()
+}
+
+/// Sends a keep-alive for the client of `head`. True if the leader says that the lease has ended.
+async fn has_ended(app: &App, mut head: Parts, lease: LeaseId) -> bool {
+    head.uri = format!("{LEASES_PREFIX}{lease}/keepalive").parse().unwrap_or_default();
+    keep_alive(State(app.clone()), head).await.into_response().status() == StatusCode::NOT_FOUND
 }
 
 fn parse_lease_id(head: &Parts) -> Result<LeaseId, ApiError> {

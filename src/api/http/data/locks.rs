@@ -3,11 +3,12 @@
 use std::convert::Infallible;
 
 use axum::extract::{Request, State};
-use axum::http::{Method, Uri, request::Parts};
+use axum::http::{Uri, request::Parts};
 use axum::response::Response;
 use bitacora_admission::{Class, Permit};
+use bitacora_state::command::Command;
 use bitacora_state::command::LOCK_VALUE_MAX_BYTES;
-use bitacora_state::command::txn::KeyRange;
+use bitacora_state::command::txn::{KeyRange, TxnOp};
 use bitacora_tasks::{OnError, StopToken};
 use bitacora_types::{Key, KeyEntry, LeaseId, Right, Value};
 use bytes::Bytes;
@@ -19,20 +20,19 @@ use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use super::leases;
-use super::put::content_type;
+use super::put::{self, content_type};
 use crate::api::App;
 use crate::api::common::auth::access::Access;
-use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::{Item, item, to_json};
 use crate::api::common::forward::{self, Served};
 use crate::api::common::lock::{SHUTDOWN_GRACE, acquire_waiter_permit};
-use crate::api::common::names::{FORWARDED_BY, LEASES_PREFIX, LOCKS_PREFIX};
+use crate::api::common::names::{FORWARDED_BY, LOCKS_PREFIX};
 use crate::api::common::on_drop::OnDrop;
 use crate::api::common::params::{self, Param, ParamKind, Params};
-use crate::api::common::request_trace::trace_context;
-use crate::api::common::{body, receipt};
-use crate::store::{ErrorCode, LockRequest, StoreError, WriteOptions, lock_key_range};
+use crate::api::common::route::{self, Retry, Routing};
+use crate::api::common::{body, read, receipt, write};
+use crate::store::{Consistency, ErrorCode, LockRequest, StoreError, WriteOptions, lock_key_range};
 
 const SLOTS_MAX: u64 = 1000;
 const TTL_DEFAULT_MS: u64 = 10_000;
@@ -113,15 +113,8 @@ pub(crate) async fn acquire(
         slots: usize::try_from(slots).unwrap_or(usize::MAX),
         principal: access.principal(),
     };
-    let budget = request_budget(&head.extensions);
-    let permit = acquire_waiter_permit(&budget, body.len())?;
-    let options = WriteOptions {
-        budget,
-        principal: access.principal(),
-        acks: None,
-        trace: trace_context(&head),
-        deadline,
-    };
+    let options = put::write_options(&app, &head, deadline);
+    let permit = acquire_waiter_permit(&options.budget, body.len())?;
     // With the same lease, the next leader finds the client in the queue.
     let with_lease = lease.is_none() && may_forward;
     let uri = if with_lease { uri_with_lease(&lock_request) } else { head.uri.clone() };
@@ -132,7 +125,7 @@ pub(crate) async fn acquire(
     // request must not release a lock that the client has acquired since.
     let cleanup = OnDrop::new(|| {
         if lease.is_none() {
-            let cleanup = dequeue(app.clone(), lock_request.lease, head.clone(), permit);
+            let cleanup = dequeue(app.clone(), lock_request.lease, options.clone(), permit);
             app.tasks.spawn("leave-line", OnError::Log, cleanup);
         }
     });
@@ -196,24 +189,18 @@ async fn enqueue(
 async fn dequeue(
     app: App,
     lease: LeaseId,
-    client: Parts,
+    client: WriteOptions,
     _permit: Permit,
 ) -> Result<(), Infallible> {
-    let head =
-        forward::internal_request_head(Method::DELETE, &format!("{LEASES_PREFIX}{lease}"), &client);
     let is_stopping = app.tasks.stop_token().is_requested();
     let timeout = if is_stopping { SHUTDOWN_GRACE } else { app.config.limits.request_timeout };
     let deadline = Instant::now() + timeout;
-    let principal = Access::from_extensions(&app, &head.extensions).principal();
-    let budget = request_budget(&head.extensions).with_class(Class::Critical);
-    let options =
-        WriteOptions { budget: budget.clone(), principal, acks: None, trace: None, deadline };
-    let routed = forward::Request::new(&head, Bytes::new(), deadline, true);
-    let routed = forward::Request { is_idempotent: true, budget, ..routed };
-    let _ = forward::serve_or_forward(&app, &routed, || {
-        app.store.revoke_waiter_lease(lease, options.clone())
-    })
-    .await;
+    let budget = client.budget.with_class(Class::Critical);
+    let options = WriteOptions { budget, trace: None, deadline, ..client };
+    let routing =
+        Routing { retry: Retry::Idempotent, ..Routing::new(deadline, &options.budget, 0) };
+    let revoke = Command::Txn(vec![TxnOp::Revoke { lease, granted: None }].into());
+    let _ = write::propose(&app, &revoke, &options, &routing).await;
     Ok(())
 }
 
@@ -229,18 +216,24 @@ fn uri_with_lease(lock_request: &LockRequest) -> Uri {
 /// `GET /v1/locks/{name}`.
 pub(crate) async fn get_queue(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let (name, below) = parse_name(&head.uri)?;
-    Access::from_extensions(&app, &head.extensions).check_keys(Right::Read, &below)?;
-    let find = |()| {
-        let mut bytes = 0_usize;
-        let fits = |(_, entry): &&(Key, KeyEntry)| {
-            bytes = bytes.saturating_add(entry.value().stored_bytes().len());
-            bytes <= LISTED_MAX_BYTES
-        };
-        let queue = app.store.lock_queue(name.as_bytes())?;
-        let queue: Vec<_> = queue.iter().take_while(fits).map(lock_client).collect();
-        Ok(LockQueue { line: queue })
+    let access = Access::from_extensions(&app, &head.extensions);
+    access.check_keys(Right::Read, &below)?;
+    let mut params = Params::parse(&head.uri)?;
+    let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
+    let may_forward = params.flag("forward", true)?;
+    params.refuse_unknown(leases::LEADER_READ_PARAMS)?;
+    if !may_forward {
+        route::require_leader(&app, &head.uri, deadline).await?;
+    }
+    read::barrier(&app, &access, Consistency::Linearizable, deadline).await?;
+    let mut bytes = 0_usize;
+    let fits = |(_, entry): &&(Key, KeyEntry)| {
+        bytes = bytes.saturating_add(entry.value().stored_bytes().len());
+        bytes <= LISTED_MAX_BYTES
     };
-    leases::serve_on_leader(&app, &head, leases::LEADER_READ_PARAMS, |_| Ok(()), find).await
+    let queue = app.store.lock_queue(name.as_bytes())?;
+    let line = queue.iter().take_while(fits).map(lock_client).collect();
+    Ok(receipt::json_response(to_json(&LockQueue { line })))
 }
 
 /// The name of a lock, and the keys of the clients in its queue.

@@ -173,7 +173,7 @@ impl From<&Command> for LogEntryJson {
                 Self { change: LoggedChange::new(key, None, *precondition), ..new(Kind::Delete) }
             }
             Command::Txn(txn) => match txn.kind {
-                TxnKind::General => Self { txn: txn.into(), ..new(Kind::Txn) },
+                TxnKind::General | TxnKind::Tagged(_) => Self { txn: txn.into(), ..new(Kind::Txn) },
                 TxnKind::Write => Self { pairs: Some(changes(txn)), ..new(Kind::Write) },
                 TxnKind::Batch => Self { operations: Some(changes(txn)), ..new(Kind::Batch) },
             },

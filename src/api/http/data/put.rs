@@ -19,14 +19,14 @@ use tokio::time::Instant;
 use super::parse::{self, json_to_text};
 use crate::api::App;
 use crate::api::common::auth::access::Access;
+use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
-use crate::api::common::forward::{self, Served};
-use crate::api::common::names::{FORWARDED_BY, KV_PREFIX};
+use crate::api::common::names::KV_PREFIX;
 use crate::api::common::params::{self, Param, Params};
 use crate::api::common::request_trace::trace_context;
-use crate::api::common::write::{ServedWrite, start_outcome_recorder, submit};
+use crate::api::common::write::{start_outcome_recorder, submit};
 use crate::api::common::{body, receipt};
-use crate::store::{Acks, ErrorCode};
+use crate::store::{Acks, ErrorCode, Receipt, WriteOptions};
 
 /// `POST /write`: each field of a JSON object becomes a key, all in one log entry.
 pub(crate) fn put_json_fields(
@@ -66,12 +66,9 @@ pub(crate) fn content_type(headers: &HeaderMap) -> Result<&str, ApiError> {
     Ok(if content_type.eq_ignore_ascii_case(form) { "" } else { content_type })
 }
 
-/// Whether the client has sent a body, even an empty one. For a forwarded request, the first node
-/// has checked this.
+/// Whether the client has sent a body, even an empty one.
 fn has_body(headers: &HeaderMap) -> bool {
-    [header::CONTENT_LENGTH, header::TRANSFER_ENCODING, FORWARDED_BY]
-        .iter()
-        .any(|it| headers.contains_key(it))
+    [header::CONTENT_LENGTH, header::TRANSFER_ENCODING].iter().any(|it| headers.contains_key(it))
 }
 
 /// `DELETE /v1/kv/{key}`.
@@ -93,8 +90,7 @@ pub(super) async fn handle_write(
 ) -> Response {
     let minimal = params::prefers_minimal(request.headers());
     match perform_write(&app, kind, request, build).await {
-        Ok(Served::Local(receipt)) => receipt::response(&receipt, minimal),
-        Ok(Served::Forwarded(response)) => response,
+        Ok(receipt) => receipt::response(&receipt, minimal),
         Err(error) => error.with_default_outcome().into_response(),
     }
 }
@@ -118,13 +114,13 @@ impl Default for WriteEndpoint {
 }
 
 /// Parses a write with `build`, which takes the parameters that only this write has. Then performs
-/// the write or forwards it to the leader. Counts the result.
+/// the write, and counts the result.
 pub(crate) async fn perform_write(
     app: &App,
     kind: WriteEndpoint,
     request: Request,
     build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
-) -> ServedWrite {
+) -> Result<Receipt, ApiError> {
     let (head, body) = request.into_parts();
     let count = start_outcome_recorder(app, kind.op, trace_context(&head));
     count(write_inner(app, &kind, &head, body, build).await)
@@ -136,7 +132,7 @@ async fn write_inner(
     head: &Parts,
     body: Body,
     build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
-) -> ServedWrite {
+) -> Result<Receipt, ApiError> {
     let mut params = Params::parse(&head.uri)?;
     let acks = kind.acks.or(params.acks()?);
     let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
@@ -145,8 +141,20 @@ async fn write_inner(
     let body = body::read(body, head, app, deadline).await?;
     let command = build(head, body.clone(), &mut params)?;
     params.refuse_unknown(kind.query)?;
-    let routed = forward::Request::new(head, body, deadline, may_forward);
-    submit(app, &routed, &Access::from_extensions(app, &head.extensions), &command, acks).await
+    let command = command.with_write_id(params::idempotency_key(&head.headers)?);
+    let options = WriteOptions { acks, ..write_options(app, head, deadline) };
+    submit(app, (&command, body.len()), &options, (!may_forward).then_some(&head.uri)).await
+}
+
+/// The options of a request's write that needs only a majority.
+pub(crate) fn write_options(app: &App, head: &Parts, deadline: Instant) -> WriteOptions {
+    WriteOptions {
+        budget: request_budget(&head.extensions),
+        principal: Access::from_extensions(app, &head.extensions).principal(),
+        acks: None,
+        trace: trace_context(head),
+        deadline,
+    }
 }
 
 /// Parses the fields of a JSON object: a string becomes its text, any other value compact JSON.

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_with::skip_serializing_none;
+use tokio::time::Instant;
 
 use super::get;
 use super::put::{self, WriteEndpoint};
@@ -20,11 +21,11 @@ use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::budget::request_budget;
 use crate::api::common::error::{ApiError, InlineError};
 use crate::api::common::fields::to_json;
-use crate::api::common::forward::Served;
+use crate::api::common::forward::{self, Served};
 use crate::api::common::names::WRITES_PREFIX;
 use crate::api::common::params::{self, Param, Params};
 use crate::api::common::receipt::{self, AckJson, Effect};
-use crate::store::{ErrorCode, Role, rejection_error};
+use crate::store::{Consistency, ErrorCode, Role, rejection_error};
 
 /// Parameters of `GET /v1/writes/{id}`.
 pub(crate) const STATUS_PARAMS: &[Param] =
@@ -69,9 +70,15 @@ pub(crate) async fn get_status(State(app): State<App>, head: Parts) -> Result<Re
     let owner = Owner::from(access.principal().as_ref());
     let (params, options) = get::ReadOptions::parse(&app, &head)?;
     params.refuse_unknown(STATUS_PARAMS)?;
-    if let Served::Forwarded(response) = get::wait_or_forward_read(&app, &head, options).await? {
-        return Ok(response);
+    if options.consistency != Consistency::Stale {
+        // Only the leader knows which writes are pending, and which nodes have them.
+        let request =
+            forward::Request::new(&head, Bytes::new(), options.deadline, options.may_forward);
+        if let Served::Forwarded(response) = forward::forward_unless_leader(&app, &request).await? {
+            return Ok(response);
+        }
     }
+    get::wait_until_fresh(&app, &head, options).await?;
     if options.at.is_some() {
         return Err(params::bad_parameter("at", "not possible for a write"));
     }
@@ -104,11 +111,24 @@ pub(crate) async fn cancel(State(app): State<App>, request: Request) -> Response
         Ok(Command::Cancel { id: id.strip_suffix("/cancel").unwrap_or_default().parse()? })
     };
     let access = Access::from_extensions(&app, request.extensions());
-    match put::perform_write(&app, WriteEndpoint::default(), request, build).await {
-        Ok(Served::Local(receipt)) => respond(&app, &access, receipt.position, receipt.outcome),
-        Ok(Served::Forwarded(response)) => response,
-        Err(error) => error.with_default_outcome().into_response(),
+    let (head, body) = request.into_parts();
+    let request = Request::from_parts(head.clone(), body);
+    let receipt = match put::perform_write(&app, WriteEndpoint::default(), request, build).await {
+        Ok(receipt) => receipt,
+        Err(error) => return error.with_default_outcome().into_response(),
+    };
+    if receipt.outcome != Outcome::Cancelled
+        && let Some(response) = status_from_leader(&app, head).await
+    {
+        return response;
     }
+    respond(&app, &access, receipt.position, receipt.outcome)
+}
+
+/// For a cancellation that came too late: only the leader knows which nodes have the write.
+async fn status_from_leader(app: &App, mut head: Parts) -> Option<Response> {
+    head.uri = head.uri.path().strip_suffix("/cancel")?.parse().ok()?;
+    forward::get_from_leader(app, &head, Instant::now() + app.store.leader_lease(), true).await
 }
 
 fn respond(app: &App, access: &Access, position: Position, mut outcome: Outcome) -> Response {
@@ -142,7 +162,7 @@ fn acks(app: &App, index: Index) -> Option<Durability> {
     let voters = status.members.iter().filter(|member| member.is_voter);
     let acks = voters.map(|member| {
         let is_durable = app.store.is_durable_on(member, index, status.term);
-        AckJson::new(member, status.leader == Some(member.node), is_durable)
+        AckJson::new(&member.name, status.leader == Some(member.node), is_durable)
     });
     Some(Durability { acks: acks.collect(), quorum: status.quorum, voters: status.voter_count() })
 }

@@ -18,19 +18,18 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::{HeaderName, HeaderValue, Method, StatusCode, Version, header, request::Parts};
+use axum::http::{HeaderValue, Version, header};
 use axum::response::{IntoResponse, Response};
-use bitacora_admission::{Exhausted, Permit};
-use bitacora_state::command::Operation;
+use bitacora_admission::{Budget, Exhausted, Permit};
+use bitacora_state::command::Command;
 use bitacora_tasks::StopToken;
 use bitacora_telemetry::metrics::{WriteOp, WriteResult};
 use bitacora_types::Position;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
-use http_body_util::{BodyExt, Collected};
+use http_body_util::BodyExt;
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::Value as Json;
 use tokio::time::Instant;
 
 use super::batch::parse_operation;
@@ -38,22 +37,17 @@ use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::body;
 use crate::api::common::budget::request_budget;
-use crate::api::common::error::{ApiError, Extensions, InlineError};
+use crate::api::common::error::{ApiError, InlineError};
 use crate::api::common::fields::to_json;
-use crate::api::common::forward::{self, Served};
-use crate::api::common::names::FORWARDED_BY;
 use crate::api::common::params::{self, Param, ParamKind, Params};
-use crate::api::common::write::result_label;
+use crate::api::common::route::{self, Routing};
+use crate::api::common::write::{self, result_label};
 use crate::store::{ErrorCode, StoreError, WriteOptions, WriteOutcome};
 
 /// Maximum lines in a group.
 const GROUP_LINES_MAX: usize = 1024;
 /// Maximum bytes that are read while earlier lines are not decided.
 const READ_AHEAD_MAX_BYTES: usize = 256 << 10;
-/// Memory of an operation in all its copies, without its key and value.
-const OPERATION_BYTES: usize = 256;
-/// Header of the leader's response to a forwarded group: the stream ends after this response.
-const STREAM_ENDS_HEADER: HeaderName = HeaderName::from_static("bitacora-stream-ends");
 
 /// Parameters of `POST /v1/stream`.
 pub(crate) const STREAM_PARAMS: &[Param] = &[
@@ -101,18 +95,8 @@ async fn open_stream(app: App, request: Request) -> Result<Response, ApiError> {
     params::refuse_precondition(request.headers())?;
     params::refuse_idempotency_key(request.headers(), "not possible for a stream")?;
     let (head, body) = request.into_parts();
-    let deadline = Instant::now() + timeout;
-    if head.headers.contains_key(FORWARDED_BY) {
-        let lines = body::read(body, &head, &app, deadline).await?;
-        let group = LineGroup { app: &app, head: &head, lines, first, deadline };
-        return Ok(match group.try_process().await {
-            Ok(responses) => responses.into_response(),
-            Err(refused) => refused.into_response(),
-        });
-    }
     if !may_forward {
-        let here = forward::Request::new(&head, Bytes::new(), deadline, may_forward);
-        forward::forward_unless_leader(&app, &here).await?;
+        route::require_leader(&app, &head.uri, Instant::now() + timeout).await?;
     }
     let line_max_bytes = usize::try_from(app.config.limits.body_max_bytes).unwrap_or(usize::MAX);
     let reader = LineReader {
@@ -124,18 +108,15 @@ async fn open_stream(app: App, request: Request) -> Result<Response, ApiError> {
         permit: request_budget(&head.extensions).acquire(0)?,
     };
     let stop = app.tasks.stop_token();
-    let client = forward::internal_request_head(Method::POST, "", &head);
-    let write_stream = WriteStream { app, client, reader, next: first, timeout, stop };
+    let (access, budget) =
+        (Access::from_extensions(&app, &head.extensions), request_budget(&head.extensions));
+    let write_stream = WriteStream { app, access, budget, reader, next: first, timeout, stop };
     let responses = stream::unfold(Some(write_stream), |write_stream| async move {
         let (responses, write_stream) = Box::pin(write_stream?.next_responses()).await?;
         Some((Ok::<_, Infallible>(responses), write_stream))
     });
-    Ok(ndjson(Body::from_stream(responses)))
-}
-
-fn ndjson(body: Body) -> Response {
     let media = HeaderValue::from_static("application/x-ndjson");
-    ([(header::CONTENT_TYPE, media)], body).into_response()
+    Ok(([(header::CONTENT_TYPE, media)], Body::from_stream(responses)).into_response())
 }
 
 /// Why there are no more lines.
@@ -185,8 +166,7 @@ impl LineReader {
         self.end_of_input.is_none() && self.buffer.len() < READ_AHEAD_MAX_BYTES
     }
 
-    /// The length of the complete lines in the buffer that fit into one group. A group must fit
-    /// into one body, because this node may have to forward it.
+    /// The length of the complete lines in the buffer that fit into one group.
     fn complete_lines_len(&mut self) -> Option<usize> {
         let new = self.buffer.get(self.searched..).unwrap_or_default();
         if memchr::memchr(b'\n', new).is_none() {
@@ -220,8 +200,8 @@ impl LineReader {
 /// The state of a stream between two responses.
 struct WriteStream {
     app: App,
-    /// The token of the client.
-    client: Parts,
+    access: Access,
+    budget: Budget,
     reader: LineReader,
     /// The number of the next line.
     next: u64,
@@ -256,14 +236,13 @@ impl WriteStream {
         if self.stop.is_requested() && self.reader.end_of_input.is_none() {
             return Err(shutdown_error());
         }
-        let access = Access::from_extensions(&self.app, &self.client.extensions);
         // All branches are cancel-safe. Lines come first: a client that has sent everything gets
         // no error because of the shutdown.
         let lines = tokio::select! {
             biased;
             lines = self.reader.next_group() => lines,
             () = self.stop.wait_until_requested() => return Err(shutdown_error()),
-            error = access.wait_until_revoked(&self.app) => return Err(Some(error.into())),
+            error = self.access.wait_until_revoked(&self.app) => return Err(Some(error.into())),
         };
         lines.map_err(|end| match end {
             EndOfInput::Complete | EndOfInput::Disconnected => None,
@@ -283,12 +262,8 @@ impl WriteStream {
         let first = self.next;
         self.next = first.saturating_add(count(&lines));
         let deadline = Instant::now() + self.timeout;
-        let head = forward::internal_request_head(
-            Method::POST,
-            &format!("/v1/stream?first_line={first}"),
-            &self.client,
-        );
-        let group = LineGroup { app: &self.app, head: &head, lines, first, deadline };
+        let (app, access, budget) = (&self.app, &self.access, &self.budget);
+        let group = LineGroup { app, access, budget, lines, first, deadline };
         let mut processing = pin!(group.process());
         loop {
             // Both branches are cancel-safe: the group's future is polled again, and input stays in
@@ -309,7 +284,8 @@ fn count(lines: &Bytes) -> u64 {
 /// Lines that are processed together.
 struct LineGroup<'a> {
     app: &'a App,
-    head: &'a Parts,
+    access: &'a Access,
+    budget: &'a Budget,
     lines: Bytes,
     /// The number of the first line.
     first: u64,
@@ -319,19 +295,15 @@ struct LineGroup<'a> {
 impl LineGroup<'_> {
     /// Processes the group. If all of it fails, each line gets the same error.
     async fn process(&self) -> ResponseLines {
-        let refused = match self.try_process().await {
+        let error = match self.try_process().await {
             Ok(responses) => return responses,
-            Err(refused) => refused,
+            Err(error) => error.with_default_outcome(),
         };
-        let result = refused.result();
-        let error = refused.into_inline().await;
+        let (result, error) = (result_label(&error), error.into_inline());
         let mut responses = ResponseLines { is_last: true, ..ResponseLines::default() };
         for (number, _) in self.numbered_lines() {
             responses.push_failed(number, &error);
-            // The leader has counted what it refused.
-            if let Some(result) = result {
-                self.app.metrics.api.writes.increment(WriteOp::Put, result);
-            }
+            self.app.metrics.api.writes.increment(WriteOp::Put, result);
         }
         responses
     }
@@ -342,54 +314,27 @@ impl LineGroup<'_> {
         numbers.zip(lines).filter(|(_, line)| !line.is_empty())
     }
 
-    /// Processes the group on this node or on the leader.
-    async fn try_process(&self) -> Result<ResponseLines, GroupError> {
-        Access::from_extensions(self.app, &self.head.extensions).revalidate(self.app)?;
-        let request = forward::Request::new(self.head, self.lines.clone(), self.deadline, true);
-        match forward::serve_or_forward(self.app, &request, || self.process_locally()).await? {
-            Served::Local(responses) => Ok(responses),
-            Served::Forwarded(response) => ResponseLines::from_leader_response(response).await,
-        }
-    }
-
-    async fn propose(
-        &self,
-        operations: Vec<Operation>,
-    ) -> Result<Vec<Result<Position, StoreError>>, StoreError> {
-        if operations.is_empty() {
-            return Ok(Vec::new());
-        }
-        let budget = request_budget(&self.head.extensions);
-        let _permit = budget.overdraw(operations.len() * OPERATION_BYTES);
-        let _pending = self.app.metrics.api.proposals_pending.increment_scoped();
-        let principal = Access::from_extensions(self.app, &self.head.extensions).principal();
-        let options =
-            WriteOptions { budget, principal, acks: None, trace: None, deadline: self.deadline };
-        self.app.store.write_each(operations, options).await
-    }
-
-    async fn process_locally(&self) -> Result<ResponseLines, StoreError> {
-        let started = Instant::now();
-        let mut operations = Vec::new();
-        let principal = Access::from_extensions(self.app, &self.head.extensions).principal();
-        let allowed = |operation: Operation| {
-            self.app
-                .store
-                .check_operation_rights(principal.as_ref(), &operation)
-                .map(|()| operation)
+    async fn try_process(&self) -> Result<ResponseLines, ApiError> {
+        let (started, store, deadline) = (Instant::now(), &self.app.store, self.deadline);
+        self.access.revalidate(self.app)?;
+        let (principal, mut commands) = (self.access.principal(), Vec::new());
+        let mut accept = |line| {
+            let operation = parse_operation(line)?;
+            let op = if operation.value.is_some() { WriteOp::Put } else { WriteOp::Delete };
+            let command = Command::from(operation);
+            store.check_rights(principal.as_ref(), &command)?;
+            commands.push(command);
+            Ok::<_, ApiError>(op)
         };
-        let allowed = |line| parse_operation(line).and_then(|operation| Ok(allowed(operation)?));
-        let take = |(number, line)| match allowed(line) {
-            Ok(operation) => {
-                let op = if operation.value.is_some() { WriteOp::Put } else { WriteOp::Delete };
-                operations.push(operation);
-                (number, Ok(op))
-            }
-            Err(error) => (number, Err(error)),
+        let lines: Vec<_> = self.numbered_lines().map(|(at, line)| (at, accept(line))).collect();
+        let budget = self.budget.clone();
+        let options = WriteOptions { budget, principal, acks: None, trace: None, deadline };
+        let routing = Routing::new(deadline, self.budget, self.lines.len());
+        let mut outcomes = if commands.is_empty() {
+            Vec::new().into_iter()
+        } else {
+            write::propose_each(self.app, &commands, &options, &routing).await?.into_iter()
         };
-        let lines: Vec<(u64, Result<WriteOp, ApiError>)> =
-            self.numbered_lines().map(take).collect();
-        let mut outcomes = self.propose(operations).await?.into_iter();
         let mut responses = ResponseLines::with_capacity(lines.len());
         let metrics = &self.app.metrics;
         for (number, line) in lines {
@@ -407,7 +352,7 @@ impl LineGroup<'_> {
                     WriteResult::Ok
                 }
                 Err(error) => {
-                    let error = ApiError::from(error).with_default_outcome();
+                    let error = error.with_default_outcome();
                     responses.is_last |= error.write_outcome() == Some(WriteOutcome::Unknown);
                     responses.push_failed(number, &error.clone().into_inline());
                     result_label(&error)
@@ -421,60 +366,8 @@ impl LineGroup<'_> {
     }
 }
 
-fn missing_outcome_error() -> StoreError {
-    StoreError::Internal { reason: "a line was proposed, but has no outcome".to_owned() }
-}
-
-/// The error of a whole group.
-enum GroupError {
-    /// From this node.
-    Local(ApiError),
-    /// From the leader.
-    Forwarded(Response),
-}
-
-impl<T: Into<ApiError>> From<T> for GroupError {
-    fn from(error: T) -> Self {
-        Self::Local(error.into())
-    }
-}
-
-impl GroupError {
-    /// How to count it; `None` if the leader has counted it.
-    fn result(&self) -> Option<WriteResult> {
-        match self {
-            Self::Local(error) => Some(result_label(error)),
-            Self::Forwarded(_) => None,
-        }
-    }
-
-    fn into_response(self) -> Response {
-        match self {
-            Self::Local(error) => error.with_default_outcome().into_response(),
-            Self::Forwarded(response) => response,
-        }
-    }
-
-    /// The error of the response to each line.
-    async fn into_inline(self) -> InlineError {
-        let response = match self {
-            Self::Local(error) => return error.with_default_outcome().into_inline(),
-            Self::Forwarded(response) => response,
-        };
-        let body = response.into_body().collect().await.map(Collected::to_bytes);
-        let problem = body.ok().and_then(|body| serde_json::from_slice::<Json>(&body).ok());
-        let problem = problem.unwrap_or_default();
-        let field = |name: &str, fallback: &str| {
-            problem.get(name).and_then(Json::as_str).unwrap_or(fallback).to_owned()
-        };
-        let outcome = WriteOutcome::ALL.iter().find(|it| it.as_str() == field("outcome", ""));
-        InlineError {
-            error: field("code", ErrorCode::Internal.as_str()),
-            outcome: Some(*outcome.unwrap_or(&WriteOutcome::Unknown)),
-            detail: field("detail", "the leader's response has no explanation"),
-            more: Extensions::default(),
-        }
-    }
+fn missing_outcome_error() -> ApiError {
+    ApiError::new(ErrorCode::Internal, "a line was proposed, but has no outcome")
 }
 
 /// The responses to a group, one per line.
@@ -501,27 +394,5 @@ impl ResponseLines {
 
     fn push_failed(&mut self, line: u64, why: &InlineError) {
         let _ = writeln!(self.text, "{}", to_json(&StreamLine::Failed { line, error: why }));
-    }
-
-    /// Takes the leader's responses to the same lines.
-    async fn from_leader_response(response: Response) -> Result<Self, GroupError> {
-        if response.status() != StatusCode::OK {
-            return Err(GroupError::Forwarded(response));
-        }
-        let is_last = response.headers().contains_key(STREAM_ENDS_HEADER);
-        let body = response.into_body().collect().await.map(|body| body.to_bytes().to_vec());
-        let text = body.ok().and_then(|body| String::from_utf8(body).ok());
-        let unreadable = || StoreError::OutcomeUnknown {
-            reason: "the leader's response is not text".to_owned(),
-        };
-        Ok(Self { text: text.ok_or_else(unreadable)?, is_last })
-    }
-
-    fn into_response(self) -> Response {
-        let mut response = ndjson(self.text.into());
-        if self.is_last {
-            response.headers_mut().insert(STREAM_ENDS_HEADER, HeaderValue::from_static("true"));
-        }
-        response
     }
 }

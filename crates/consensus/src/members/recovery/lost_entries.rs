@@ -69,6 +69,10 @@ impl Cluster {
         from: RaftId,
         rpc: Rpc,
     ) -> Result<(), Refusal> {
+        // A learner may ask the only voter, and only a node that leads gives a read index.
+        if rpc == Rpc::ReadIndex && self.lost_entries().is_none() {
+            return Ok(());
+        }
         if self.inner.may_be_single_voter.load(Ordering::Relaxed) {
             if self.inner.raft.is_single_voter().await {
                 // This node elects itself. But the sender shows that other members have joined, so

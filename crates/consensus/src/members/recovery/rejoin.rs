@@ -152,7 +152,7 @@ impl Cluster {
                     .to_owned(),
             );
         }
-        raft.read_barrier().await.map_err(|error| error.to_string())?;
+        raft.confirm_leadership().await.map_err(|error| error.to_string())?;
         match checked_position(term, index) {
             Some(upto) if !raft.is_entry_missing(upto).await => {}
             _ => return Err("the leader does not have that entry".to_owned()),

@@ -1,10 +1,11 @@
-//! The binary format of messages between nodes: entries, votes, transfers of leadership, and chunks
-//! of snapshots. `docs/formats.md` describes it.
+//! The binary format of messages between nodes: entries, votes, transfers of leadership, read
+//! indexes and snapshot chunks. `docs/formats.md` describes it.
 //!
 //! The tests of `codec` cover this file too.
 
 use std::time::Duration;
 
+use bitacora_types::Index;
 use bytes::{Buf, BufMut, Bytes};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
@@ -15,6 +16,8 @@ use crate::raft::codec::{
     ensure_fully_consumed, estimated_entry_len, get_flag, get_optional_log_id, get_vote, put_entry,
     put_optional_log_id, put_vote, take_bytes, versioned_buffer,
 };
+use crate::raft::error::BarrierError;
+use crate::raft::read_barrier::BarrierResult;
 use crate::raft::types::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
 
 /// The age if no majority has responded to the sender yet.
@@ -244,4 +247,35 @@ pub(crate) fn decode_chunk_response(mut bytes: Bytes) -> Result<(Vote, ChunkResp
     let vote = get_vote(&mut bytes)?;
     let number = bytes.try_get_u64_le()?;
     ensure_fully_consumed(&bytes, (vote, progress(number)))
+}
+
+pub(crate) fn encode_read_index_request() -> Bytes {
+    versioned_buffer(1).freeze()
+}
+
+pub(crate) fn decode_read_index_request(mut bytes: Bytes) -> Result<()> {
+    check_version(&mut bytes)?;
+    ensure_fully_consumed(&bytes, ())
+}
+
+pub(crate) fn encode_read_index_response(result: &BarrierResult) -> Bytes {
+    let mut out = versioned_buffer(10);
+    out.put_u8(u8::from(result.is_ok()));
+    match result {
+        Ok(index) => out.put_u64_le(index.get()),
+        Err(error) => out.put_u8(u8::from(*error == BarrierError::NoQuorum)),
+    }
+    out.freeze()
+}
+
+pub(crate) fn decode_read_index_response(mut bytes: Bytes) -> Result<BarrierResult> {
+    check_version(&mut bytes)?;
+    let result = if get_flag(&mut bytes, "the confirmation flag")? {
+        Ok(Index::new(bytes.try_get_u64_le()?))
+    } else if get_flag(&mut bytes, "the leader flag")? {
+        Err(BarrierError::NoQuorum)
+    } else {
+        Err(BarrierError::NotLeader)
+    };
+    ensure_fully_consumed(&bytes, result)
 }

@@ -86,8 +86,8 @@ impl SnapshotFile {
 
     /// Verifies the whole file again, because a receiver has reported that it is corrupt. If that
     /// is true, a new snapshot soon replaces it ([`SnapshotStore::is_corrupt`]). Does nothing if
-    /// the last call was less than [`REVERIFY_INTERVAL`] ago: the receiver may be at fault, and
-    /// decoding needs as much memory as the state. Blocks.
+    /// the last call was less than [`REVERIFY_INTERVAL`] ago: the receiver may be at fault.
+    /// Blocks.
     pub(crate) fn reverify(&self, now: Duration) -> io::Result<()> {
         let mut verified_at = lock(&self.verified_at);
         if verified_at.is_some_and(|last| now.saturating_sub(last) < REVERIFY_INTERVAL) {
@@ -95,7 +95,14 @@ impl SnapshotFile {
         }
         *verified_at = Some(now);
         drop(verified_at);
-        decode(self).map(drop).inspect_err(|error| self.mark_corrupt(error))
+        let offsets = (0..self.length).step_by(READ_BYTES);
+        let chunks = offsets.map(|offset| self.read(offset, READ_BYTES as u64));
+        if snapshot::has_valid_checksum(chunks)? {
+            return Ok(());
+        }
+        let error = io::Error::new(io::ErrorKind::InvalidData, "its checksum does not match");
+        self.mark_corrupt(&error);
+        Err(error)
     }
 
     fn mark_corrupt(&self, error: &io::Error) {

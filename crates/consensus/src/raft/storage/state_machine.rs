@@ -26,6 +26,7 @@ use std::time::Duration;
 use bitacora_config::LogConfig;
 use bitacora_os::panic::AbortOnPanicGuard;
 use bitacora_os::{LockGuard, disk, lock, process};
+use bitacora_state::command::txn::{Txn, TxnKind};
 use bitacora_state::command::{self, Command, Outcome, Proposal};
 use bitacora_state::{HistoryLimit, State, StateView, snapshot};
 use bitacora_telemetry::metrics::{OkOrError, SnapshotOp};
@@ -36,6 +37,7 @@ use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::outcome_capture::OutcomeCaptures;
 use crate::context::Context;
 use crate::followers::DiskSpace;
 use crate::raft::snapshot::files::{SnapshotFile, SnapshotStore};
@@ -76,6 +78,7 @@ struct Shared {
     snapshots: SnapshotStore,
     since_snapshot: Mutex<SinceSnapshot>,
     gaps: GapPolicy,
+    captures: OutcomeCaptures,
     context: Arc<Context>,
 }
 
@@ -193,6 +196,7 @@ impl StateMachine {
             snapshots,
             since_snapshot: Mutex::new(since_snapshot),
             gaps: GapPolicy::Refused,
+            captures: OutcomeCaptures::default(),
             context,
         };
         Self { shared: Arc::new(shared) }
@@ -250,6 +254,10 @@ impl StateMachine {
         self.shared.applied.subscribe()
     }
 
+    pub(crate) fn captures(&self) -> &OutcomeCaptures {
+        &self.shared.captures
+    }
+
     /// The newest membership that was applied, so it is committed.
     pub(crate) fn membership(&self) -> StoredMembership {
         self.last().membership.clone()
@@ -294,10 +302,18 @@ impl StateMachine {
             matches!(command.without_write_id(), Command::Txn(_))
                 && self.with_state(|state| state.apply_cost(command, HEAVY_COST)) == HEAVY_COST
         };
-        match proposal {
-            Some(heavy) if is_heavy(&heavy) => Box::pin(self.apply_heavy(entry, heavy)).await,
-            proposal => Ok(self.change_state(entry, |state| state.apply(at, proposal))),
+        let tag = proposal.as_ref().and_then(|proposal| match proposal.command {
+            Command::Txn(Txn { kind: TxnKind::Tagged(tag), .. }) => Some(tag),
+            _ => None,
+        });
+        let outcome = match proposal {
+            Some(heavy) if is_heavy(&heavy) => Box::pin(self.apply_heavy(entry, heavy)).await?,
+            proposal => self.change_state(entry, |state| state.apply(at, proposal)),
+        };
+        if let Some(tag) = tag {
+            self.shared.captures.record(tag, &outcome);
         }
+        Ok(outcome)
     }
 
     /// Applies an entry to a clone. Nothing else changes the state meanwhile: openraft applies and

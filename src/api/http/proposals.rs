@@ -1,0 +1,85 @@
+//! `POST /propose`: the leader takes a batch of writes from another node.
+//!
+//! The sender has authenticated the clients. This node admits each write as one of their tenant,
+//! and checks the rights of its principal, as for its own clients.
+
+use axum::extract::{Request, State};
+use bitacora_admission::Budget;
+use bitacora_peer::MESSAGE_MAX_BYTES;
+use bitacora_state::command::{Command, Proposal, decode_proposal};
+use bitacora_telemetry::TraceContext;
+use bitacora_telemetry::traces::request_span;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tokio::time::Instant;
+use tracing::Instrument;
+
+use super::peers;
+use crate::api::App;
+use crate::api::common::budget::request_budget;
+use crate::api::common::error::ApiError;
+use crate::api::common::params::Params;
+use crate::api::common::proposals::messages::{self, Write, WriteResult};
+use crate::api::common::route::Routing;
+use crate::api::common::{body, write};
+use crate::store::{ErrorCode, WriteOptions};
+
+/// The memory of a write while it waits, without its command.
+const WRITE_BYTES: usize = 4 << 10;
+
+/// An error of the whole request means that no write was proposed.
+pub(crate) async fn receive(State(app): State<App>, request: Request) -> Result<Bytes, ApiError> {
+    let (head, incoming) = request.into_parts();
+    peers::require_node(&app.auth, &head)?;
+    let timeout = Params::parse(&head.uri)?.timeout(app.config.limits.request_timeout)?;
+    let (deadline, budget) = (Instant::now() + timeout, request_budget(&head.extensions));
+    let body = body::read_up_to(incoming, &head, MESSAGE_MAX_BYTES, deadline).await?;
+    let is_complete = |writes: &Vec<Write>| {
+        !writes.is_empty() && writes.iter().all(|write| !write.proposals.is_empty())
+    };
+    let writes = messages::decode(body.clone()).filter(is_complete).ok_or_else(malformed)?;
+    let _permit = budget.acquire(writes.len() * WRITE_BYTES)?;
+    let results = writes.into_iter().map(|write| {
+        let trace = write.traceparent.as_deref().and_then(TraceContext::parse);
+        // The node that the client contacted has decided whether the write is recorded.
+        let is_recorded = app.traces.is_enabled() && trace.is_some_and(|it| it.is_sampled);
+        let span =
+            if is_recorded { request_span("POST /propose", trace) } else { tracing::Span::none() };
+        propose(&app, write, trace, (&budget, deadline)).instrument(span)
+    });
+    let results: Vec<WriteResult> = join_all(results).await.into_iter().map(Into::into).collect();
+    Ok(messages::encode(&results))
+}
+
+async fn propose(
+    app: &App,
+    write: Write,
+    trace: Option<TraceContext>,
+    (budget, deadline): (&Budget, Instant),
+) -> Result<WriteResult, ApiError> {
+    let mut principal = None;
+    let decode = |bytes: &Bytes| {
+        let Proposal { command, principal: own, .. } = decode_proposal(bytes).ok()?;
+        principal = own;
+        // Only a leader makes these.
+        Some(command).filter(|it| !matches!(it, Command::Upgrade { .. } | Command::Token(_)))
+    };
+    let commands: Option<Vec<_>> = write.proposals.iter().map(decode).collect();
+    let acks = write.acks.map(Into::into);
+    let options = WriteOptions { budget: budget.clone(), principal, acks, trace, deadline };
+    let routing = Routing { is_forwarded: true, ..Routing::new(deadline, budget, 0) };
+    match (commands.as_deref(), write.is_group) {
+        (Some([command]), false) => {
+            Ok(write::propose(app, command, &options, &routing).await?.into())
+        }
+        (Some(commands), true) => {
+            Ok(write::propose_each(app, commands, &options, &routing).await?.into())
+        }
+        _ => Err(malformed()),
+    }
+}
+
+fn malformed() -> ApiError {
+    let detail = "the body is not a batch of writes from another node; clients use /v1/kv";
+    ApiError::new(ErrorCode::BadPeerMessage, detail)
+}

@@ -1,0 +1,48 @@
+//! Measures the memory that a view keeps: the values that writes have replaced since it was taken.
+
+use bitacora_state::command::txn::KeyRange;
+use bitacora_types::Index;
+
+use super::Store;
+
+/// The memory of a key in the map, besides its bytes and its value.
+const KEY_OVERHEAD_BYTES: usize = 128;
+
+/// Follows the changes after a view.
+pub struct RetainedValues {
+    store: Store,
+    /// The last entry in the view.
+    at: Index,
+    /// The first entry that is not counted yet.
+    next: Index,
+    bytes: u64,
+    /// The size of the whole state in the view.
+    max_bytes: u64,
+}
+
+impl RetainedValues {
+    /// For a view that was just taken, after the entry `at`.
+    pub fn new(store: Store, at: Index) -> Self {
+        Self { max_bytes: store.state_bytes(), store, at, next: at.next(), bytes: 0 }
+    }
+
+    /// The memory of the view's keys that have changed by now. Reads the changes since the last
+    /// call; if they were evicted, all keys count.
+    pub fn bytes(&mut self) -> u64 {
+        let end = self.store.next_index();
+        while self.next < end && self.bytes < self.max_bytes {
+            let Ok((changes, next)) = self.store.changes(self.next, &KeyRange::all()) else {
+                self.bytes = self.max_bytes;
+                break;
+            };
+            for change in changes {
+                let old = change.before.filter(|old| old.metadata().modify_index <= self.at);
+                let Some(old) = old else { continue };
+                let bytes = change.key.as_bytes().len() + old.value().as_bytes().len();
+                self.bytes += (KEY_OVERHEAD_BYTES + bytes) as u64;
+            }
+            self.next = next;
+        }
+        self.bytes.min(self.max_bytes)
+    }
+}
