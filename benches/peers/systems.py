@@ -5,6 +5,7 @@ All nodes listen on loopback, with their own ports and directories. `run` measur
 
 import json
 import os
+import re
 import shutil
 import signal
 import socket
@@ -92,6 +93,12 @@ class System:
     def start_node(self, node):
         self.data(node).mkdir(parents=True, exist_ok=True)
         self.processes.append(self.spawn(node).process)
+
+    def announce_node(self):
+        """Prepares for one more node, which `start_node` can then start."""
+        port, peer_port = free_ports(2)
+        self.ports.append(port)
+        self.peer_ports.append(peer_port)
 
     def spawn(self, node):
         log = self.directory / f"node{node + 1}.log"
@@ -186,7 +193,14 @@ class Bitacora(System):
 
     def membership_options(self, node):
         """The options with which a node finds its cluster."""
-        return peers_option(self.ports)
+        if node < self.nodes:
+            return peers_option(self.ports)
+        first, own = (f"http://127.0.0.1:{self.ports[number]}" for number in (0, node))
+        return "--join", first, "--advertise", own
+
+    def history_mib(self):
+        metrics = http("GET", self.ports[0], "/metrics")
+        return float(re.search(r"^bitacora_history_size_bytes (\S+)$", metrics, re.M)[1]) / (1 << 20)
 
     def find_leader(self):
         return next(
@@ -230,7 +244,21 @@ class Etcd(System):
             peer,
             "--initial-cluster",
             members,
+            "--initial-cluster-state",
+            "new" if node < self.nodes else "existing",
+            # The default of 2 GiB is too small for the large state.
+            "--quota-backend-bytes",
+            str(8 << 30),
         ]
+
+    def announce_node(self):
+        super().announce_node()
+        member = {"peerURLs": [f"http://127.0.0.1:{self.peer_ports[-1]}"]}
+        # etcd refuses this in the first seconds after a start.
+        wait_for(
+            "a new member of etcd",
+            lambda: http("POST", self.ports[0], "/v3/cluster/member/add", member),
+        )
 
     def find_leader(self):
         for port in self.ports:

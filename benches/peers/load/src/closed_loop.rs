@@ -133,6 +133,7 @@ fn report(work: &Work, measured: Duration, before: &Usage, after: &Usage) -> Res
         "max_ms": quantile_ms(1000),
         "load_cpu_s": after.load_cpu_s - before.load_cpu_s,
         "server_cpu_ms_per_1000": (after.servers_cpu_s - before.servers_cpu_s) * 1e6 / requests,
+        "leader_cpu_us": (after.leader_cpu_s - before.leader_cpu_s) * 1e6 / requests,
         "disk_written_bytes_per_request": written_bytes.map(|bytes| bytes as f64 / requests),
     }))
 }

@@ -72,18 +72,18 @@ pub(crate) struct Etcd {
     request: Request,
 }
 
-/// Connects clients, which share this number of connections.
+/// Connects clients, which share this number of connections to the addresses.
 pub(crate) async fn connect(
-    address: SocketAddr,
+    addresses: &[SocketAddr],
     clients: u32,
     connections: u32,
     request: &Request,
 ) -> Result<Vec<Etcd>> {
     let method = if request.operation == Operation::Get { "Range" } else { "Put" };
-    let uri: Uri = format!("http://{address}/etcdserverpb.KV/{method}").parse()?;
     let mut opened = Vec::new();
-    for _ in 0..connections.min(clients) {
-        let stream = open(address).await?;
+    for address in addresses.iter().cycle().take(connections.min(clients) as usize) {
+        let uri: Uri = format!("http://{address}/etcdserverpb.KV/{method}").parse()?;
+        let stream = open(*address).await?;
         let mut builder = Builder::new();
         // The watchers of a connection read one after the other.
         builder.initial_connection_window_size(u32::try_from(ANSWERS_MAX_BYTES)?);
@@ -91,11 +91,11 @@ pub(crate) async fn connect(
             builder.data_frame_budget(ANSWERS_MAX_BYTES).handshake(stream).await?;
         // Ends with its connection. Requests report its errors.
         spawn_local(driver);
-        opened.push(connection);
+        opened.push((connection, uri));
     }
     let shared = opened.into_iter().cycle().take(clients as usize);
     Ok(shared
-        .map(|connection| Etcd { connection, uri: uri.clone(), request: request.clone() })
+        .map(|(connection, uri)| Etcd { connection, uri, request: request.clone() })
         .collect())
 }
 

@@ -33,6 +33,8 @@ struct Arguments {
     system: System,
     /// The server to measure; for `floor`, the address to listen on
     address: SocketAddr,
+    /// More servers, among which the connections are divided; only for etcd
+    others: Vec<SocketAddr>,
     #[arg(long, value_enum, default_value_t = Operation::Put)]
     operation: Operation,
     /// Number of clients
@@ -55,7 +57,7 @@ struct Arguments {
     /// A response that takes longer is an error
     #[arg(long, default_value_t = 10_000)]
     timeout_ms: u64,
-    /// Processes whose CPU time is measured
+    /// Processes whose CPU time is measured, the leader first
     #[arg(long, value_delimiter = ',')]
     server_pids: Vec<u32>,
     /// Disk whose writes are measured, by its device number: 254:0
@@ -108,6 +110,7 @@ fn start(arguments: Arguments) -> Result<()> {
 
 async fn run(arguments: Arguments) -> Result<()> {
     let (address, clients) = (arguments.address, arguments.clients);
+    let addresses = [vec![address], arguments.others].concat();
     let request = Request {
         operation: arguments.operation,
         value: incompressible(arguments.value_size_bytes),
@@ -123,8 +126,8 @@ async fn run(arguments: Arguments) -> Result<()> {
     let report = match (arguments.system, arguments.operation) {
         (System::Floor, _) => return floor::serve(address, request.value).await,
         (System::Etcd, Operation::Watch) => {
-            let writer = etcd::connect(address, 1, 1, &request).await?.pop();
-            let watchers = etcd::connect(address, clients, arguments.connections, &request).await?;
+            let writer = etcd::connect(&addresses, 1, 1, &request).await?.pop();
+            let watchers = etcd::connect(&addresses, clients, arguments.connections, &request).await?;
             measure(vec![etcd::watch(writer.context("no writer")?, watchers).await?], plan).await?
         }
         (_, Operation::Watch) => bail!("only the protocol of etcd has watches here"),
@@ -133,7 +136,7 @@ async fn run(arguments: Arguments) -> Result<()> {
         }
         (System::Etcd, _) => {
             let connections = arguments.connections;
-            measure(etcd::connect(address, clients, connections, &request).await?, plan).await?
+            measure(etcd::connect(&addresses, clients, connections, &request).await?, plan).await?
         }
         (System::Nats, Operation::Put) => {
             measure(nats::connect(address, clients, &request).await?, plan).await?

@@ -10,6 +10,7 @@ const SECTOR_SIZE_BYTES: u64 = 512;
 
 /// The processes and the disk to measure.
 pub(crate) struct Servers {
+    /// The leader is the first.
     pub(crate) pids: Vec<u32>,
     /// The device number of the disk, like `254:0`. The processes' own counters of written bytes
     /// are not used: if one block of a large page changes, they count the whole page.
@@ -20,6 +21,7 @@ pub(crate) struct Servers {
 pub(crate) struct Usage {
     pub(crate) load_cpu_s: f64,
     pub(crate) servers_cpu_s: f64,
+    pub(crate) leader_cpu_s: f64,
     pub(crate) written_bytes: Option<u64>,
 }
 
@@ -28,6 +30,7 @@ impl Usage {
         Ok(Self {
             load_cpu_s: cpu_s(&[std::process::id()])?,
             servers_cpu_s: cpu_s(&servers.pids)?,
+            leader_cpu_s: cpu_s(servers.pids.get(..1).unwrap_or_default())?,
             written_bytes: servers.disk.as_deref().map(written_bytes).transpose()?,
         })
     }
