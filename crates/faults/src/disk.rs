@@ -86,6 +86,14 @@ impl DiskFile for SlowSyncFile {
         synced
     }
 
+    fn allocate(&self, length: u64) -> io::Result<()> {
+        self.inner.allocate(length)
+    }
+
+    fn start_writeback(&self, range: std::ops::Range<u64>) {
+        self.inner.start_writeback(range);
+    }
+
     fn truncate(&self, length: u64) -> io::Result<()> {
         self.inner.truncate(length)
     }

@@ -6,6 +6,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -79,6 +80,14 @@ pub trait DiskFile: Send + Sync + 'static {
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// Makes everything written to this file durable, including the metadata needed to read it.
     fn sync_data(&self) -> io::Result<()>;
+    /// Extends the file to `length` bytes with zeros, and reserves their space. Not durable before
+    /// [`DiskFile::sync_data`]. This is faster than writing zeros, but then the first write to each
+    /// block also changes the metadata, which slows down its sync.
+    fn allocate(&self, length: u64) -> io::Result<()> {
+        extend_with_zeros(self, length)
+    }
+    /// Starts to write a range to the disk, so that a later sync has less to do. Only a hint.
+    fn start_writeback(&self, _range: Range<u64>) {}
     /// Shortens the file to `length` bytes. Not durable before [`DiskFile::sync_data`].
     fn truncate(&self, length: u64) -> io::Result<()>;
     /// Length in bytes.
@@ -87,6 +96,14 @@ pub trait DiskFile: Send + Sync + 'static {
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
+}
+
+fn extend_with_zeros(file: &(impl DiskFile + ?Sized), length: u64) -> io::Result<()> {
+    const ZEROS: &[u8] = &[0; 32 << 10];
+    (file.len()?..length).step_by(ZEROS.len()).try_for_each(|offset| {
+        let rest = usize::try_from(length - offset).ok().and_then(|rest| ZEROS.get(..rest));
+        file.write_all_at(rest.unwrap_or(ZEROS), offset)
+    })
 }
 
 /// A large file is synced at this interval while it is written.
@@ -381,6 +398,22 @@ impl DiskFile for SystemFile {
         self.0.sync_data()
     }
 
+    #[cfg(target_os = "linux")]
+    fn allocate(&self, length: u64) -> io::Result<()> {
+        check_file_size_limit(length)?;
+        match rustix::fs::fallocate(&self.0, rustix::fs::FallocateFlags::empty(), 0, length) {
+            Err(rustix::io::Errno::OPNOTSUPP) => extend_with_zeros(self, length),
+            result => Ok(result?),
+        }
+    }
+
+    /// Linux starts the writeback of dirty pages that are not needed, and keeps them in its cache.
+    #[cfg(target_os = "linux")]
+    fn start_writeback(&self, range: Range<u64>) {
+        let length = std::num::NonZero::new(range.end.saturating_sub(range.start));
+        let _ = rustix::fs::fadvise(&self.0, range.start, length, rustix::fs::Advice::DontNeed);
+    }
+
     fn truncate(&self, length: u64) -> io::Result<()> {
         self.0.set_len(length)
     }
@@ -393,6 +426,21 @@ impl DiskFile for SystemFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_allocated_file_keeps_its_bytes_and_ends_in_zeros() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, allocate) in [
+            ("allocated", (|file, length| file.allocate(length)) as fn(&dyn DiskFile, u64) -> _),
+            ("written", |file, length| extend_with_zeros(file, length)),
+        ] {
+            let file = SystemDisk.open(&dir.path().join(name), OpenMode::CreateNew).unwrap();
+            file.write_all_at(b"abc", 0).unwrap();
+            allocate(&*file, 100_000).unwrap();
+            let expected = [&b"abc"[..], &vec![0; 99_997]].concat();
+            assert_eq!(std::fs::read(dir.path().join(name)).unwrap(), expected);
+        }
+    }
 
     #[test]
     fn a_replaced_file_has_the_new_bytes_and_leaves_no_temporary_file() {

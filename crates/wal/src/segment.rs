@@ -70,28 +70,38 @@ pub(crate) fn create_zeroed(
     path: &Path,
     size: u64,
 ) -> Result<Arc<dyn DiskFile>, WalError> {
-    create_in_steps(disk, path, size, |_| Ok(()))
+    create_in_steps(disk, path, size, |_| Ok(Fill::Write))
 }
 
-/// Like [`create_zeroed`], with a function to call after each step.
+/// How a new file gets the rest of its zeros.
+#[derive(PartialEq, Eq)]
+enum Fill {
+    /// They are written, which makes the later syncs of commits fastest.
+    Write,
+    /// They are only allocated: the log needs the file soon, and its disk is busy.
+    Allocate,
+}
+
+/// Like [`create_zeroed`], with a function to call before each step.
 fn create_in_steps(
     disk: &dyn Disk,
     path: &Path,
     size: u64,
-    after_step: impl Fn(&dyn DiskFile) -> io::Result<()>,
+    before_step: impl Fn(&dyn DiskFile) -> io::Result<Fill>,
 ) -> Result<Arc<dyn DiskFile>, WalError> {
     let file = disk.open(path, OpenMode::CreateNew).map_err(|e| WalError::io("create", path, e))?;
     let write = || -> io::Result<()> {
         let chunk = vec![0; ZERO_CHUNK_BYTES];
         let mut at = 0_u64;
         while at < size {
+            if at.is_multiple_of(THROTTLE_STEP_BYTES) && before_step(&*file)? == Fill::Allocate {
+                file.allocate(size)?;
+                break;
+            }
             let wanted = usize::try_from(size.saturating_sub(at)).unwrap_or(usize::MAX);
             let part = chunk.get(..wanted.min(chunk.len())).unwrap_or(&chunk);
             file.write_all_at(part, at)?;
             at = at.saturating_add(part.len() as u64);
-            if at.is_multiple_of(THROTTLE_STEP_BYTES) {
-                after_step(&*file)?;
-            }
         }
         file.sync_data()
     };
@@ -188,8 +198,8 @@ impl SparePool {
     }
 
     /// Prepares one spare if there is none, in small steps, so that commits are hardly delayed.
-    /// Without the pauses if the current segment is more than half full. Stops early when the log
-    /// closes: the next start removes the incomplete file.
+    /// Allocates the rest at once if the current segment is more than half full. Stops early when
+    /// the log closes: the next start removes the incomplete file.
     pub(crate) fn prepare_throttled(&self) -> Result<(), WalError> {
         let is_closing = || !self.waits_for_space.load(Ordering::Relaxed);
         if is_closing() || !self.is_empty() {
@@ -199,11 +209,14 @@ impl SparePool {
             if is_closing() {
                 return Err(io::ErrorKind::Interrupted.into());
             }
-            if self.active_free_bytes.load(Ordering::Relaxed) > self.size / 2 {
+            if self.active_free_bytes.load(Ordering::Relaxed) <= self.size / 2 {
+                return Ok(Fill::Allocate);
+            }
+            if !file.is_empty()? {
                 file.sync_data()?;
                 self.wait(THROTTLE_PAUSE);
             }
-            Ok(())
+            Ok(Fill::Write)
         });
         match result {
             Ok(path) => lock(&self.ready).push_back(path),
@@ -219,14 +232,14 @@ impl SparePool {
     fn create_spare(
         &self,
         size: u64,
-        after_step: impl Fn(&dyn DiskFile) -> io::Result<()>,
+        before_step: impl Fn(&dyn DiskFile) -> io::Result<Fill>,
     ) -> Result<PathBuf, WalError> {
         let path = self.next_path();
         let mut temporary = path.clone().into_os_string();
         temporary.push(".tmp");
         let temporary = PathBuf::from(temporary);
         self.check_free_space(&temporary, size)?;
-        let created = create_in_steps(&*self.disk, &temporary, size, after_step);
+        let created = create_in_steps(&*self.disk, &temporary, size, before_step);
         if let Err(error) = created {
             // An incomplete spare is useless and takes space on the full disk.
             if error.is_disk_full() {
@@ -260,7 +273,7 @@ impl SparePool {
             {
                 return Ok(path);
             }
-            match self.create_spare(size, |_| Ok(())) {
+            match self.create_spare(size, |_| Ok(Fill::Allocate)) {
                 Err(error)
                     if error.is_disk_full() && self.waits_for_space.load(Ordering::Relaxed) =>
                 {

@@ -33,6 +33,9 @@ const BUILDING_FILE_NAME: &str = "building.tmp";
 const INCOMING_PREFIX: &str = "incoming";
 /// Minimum time between two verifications of a file that a receiver has found corrupt.
 const REVERIFY_INTERVAL: Duration = Duration::from_mins(1);
+/// A snapshot is synced at this interval while it is received. No client waits for the log of its
+/// receiver, but the last sync must end before the sender's timeout.
+const RECEIVE_SYNC_BYTES: u64 = 8 << 20;
 /// Size of the buffer for reading.
 const READ_BYTES: usize = 1 << 20;
 
@@ -149,7 +152,14 @@ impl PartialSnapshot {
 
     /// Appends the next chunk. After an error the file cannot be used any more. Blocks.
     pub(crate) fn append(&mut self, chunk: &[u8]) -> io::Result<()> {
-        self.length = disk::write_with_periodic_sync(&*self.file, chunk, self.length)?;
+        let range = self.length..self.length.saturating_add(chunk.len() as u64);
+        self.file.write_all_at(chunk, range.start)?;
+        self.length = range.end;
+        if range.start / RECEIVE_SYNC_BYTES != range.end / RECEIVE_SYNC_BYTES {
+            return self.file.sync_data();
+        }
+        // The disk works while the next chunk is in transit.
+        self.file.start_writeback(range);
         Ok(())
     }
 
