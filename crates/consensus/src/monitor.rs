@@ -258,6 +258,12 @@ impl Monitor {
             return;
         }
         self.warned_at = Some(now);
+        // An empty node learns the members, and so the leader, from its snapshot.
+        if let Some(snapshot) = raft.incoming_snapshot().filter(|_| status.members.is_empty()) {
+            let (received_bytes, total_bytes) = (snapshot.received, snapshot.total);
+            let message = "receiving a snapshot from the leader";
+            return tracing::info!(event = "catching_up", received_bytes, total_bytes, "{message}");
+        }
         let last = self.leader.and_then(|(_, leader)| status.member(leader));
         raft.context().transcript.log(&match status.role {
             Role::Leader => Event::MajorityLost { since },
