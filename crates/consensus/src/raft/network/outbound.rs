@@ -435,11 +435,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                     let elapsed = self.now().saturating_sub(sent);
                     let pause =
                         self.pacing.delay_after_entries(last, count, committed.index, elapsed);
-                    // Most messages need no pause, and a timer of zero would still let other tasks
-                    // run first.
-                    if !pause.is_zero() {
-                        tokio::time::sleep(pause).await;
-                    }
+                    super::pacing::pause(pause).await;
                 }
                 Ok(response)
             }

@@ -27,6 +27,13 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// The longest time that all pauses of one snapshot may take.
 const SNAPSHOT_PAUSES_MAX: Duration = Duration::from_secs(10);
 
+/// Most messages need no pause, and a timer of zero would wait for the next millisecond.
+pub(crate) async fn pause(duration: Duration) {
+    if !duration.is_zero() {
+        tokio::time::sleep(duration).await;
+    }
+}
+
 /// Slows down one follower.
 #[derive(Debug, Default)]
 pub(super) struct CatchUpPacing {

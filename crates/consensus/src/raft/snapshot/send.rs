@@ -15,7 +15,7 @@ use bitacora_peer::{PeerError, Rpc};
 use crate::followers::SnapshotTransferGuard;
 use crate::raft::network::messages::{self, ChunkResponse, SnapshotChunk};
 use crate::raft::network::outbound::{PeerClient, Snapshot, broken_rpc_error, decode_response};
-use crate::raft::network::pacing::SnapshotPacing;
+use crate::raft::network::pacing::{self, SnapshotPacing};
 use crate::raft::types::Vote;
 
 /// Bytes of a snapshot in one message.
@@ -45,12 +45,17 @@ impl PeerClient {
         let (mut has_responded, mut restarts, mut pause) = (false, 0, POLL_INTERVAL);
         let mut pacing = SnapshotPacing::default();
         let mut progressed = clock.monotonic();
+        let read = |offset| {
+            let file = file.clone();
+            (offset, tasks.spawn_blocking("snapshot-read", move || file.read(offset, CHUNK_BYTES)))
+        };
+        // The next chunk is read while this one is in transit.
+        let mut ahead = read(0);
         loop {
-            let reader = file.clone();
-            let part = move || reader.read(offset, CHUNK_BYTES);
-            let part = tasks.spawn_blocking("snapshot-read", part).await;
-            let bytes = part.map_err(broken_rpc_error)?.map_err(broken_rpc_error)?;
+            let (_, part) = if ahead.0 == offset { ahead } else { read(offset) };
+            let bytes = part.await.map_err(broken_rpc_error)?.map_err(broken_rpc_error)?;
             let length = bytes.len() as u64;
+            ahead = read(offset + length);
             let chunk = SnapshotChunk { vote, meta: meta.clone(), offset, total, bytes };
             let sent = clock.monotonic();
             let timeout = shared.append_timeout;
@@ -86,7 +91,7 @@ impl PeerClient {
             }
             if has_advanced && offset < total {
                 let last = shared.followers.appended.last_index();
-                tokio::time::sleep(pacing.delay_after_chunk(last, now.saturating_sub(sent))).await;
+                pacing::pause(pacing.delay_after_chunk(last, now.saturating_sub(sent))).await;
             } else {
                 tokio::time::sleep(pause).await;
                 pause = pause.saturating_mul(2).min(BACKOFF_MAX);
