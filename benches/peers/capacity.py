@@ -81,3 +81,6 @@ def await_read(system, port):
         return http("POST", port, "/v3/kv/range", {"key": "AA=="})
 
     wait_for(f"a linearizable read at port {port}", read, TIMEOUT_S)
+
+
+LARGE_PARTS = {"large": measure_large_state, "huge": measure_large_values}
