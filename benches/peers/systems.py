@@ -200,7 +200,9 @@ class Bitacora(System):
 
     def history_mib(self):
         metrics = http("GET", self.ports[0], "/metrics")
-        return float(re.search(r"^bitacora_history_size_bytes (\S+)$", metrics, re.M)[1]) / (1 << 20)
+        return float(re.search(r"^bitacora_history_size_bytes (\S+)$", metrics, re.M)[1]) / (
+            1 << 20
+        )
 
     def find_leader(self):
         return next(
