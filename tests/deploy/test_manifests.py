@@ -8,7 +8,7 @@ Checks that:
   cluster secret, alert rules and dashboards;
 - only `dev` lets clients in without a token.
 
-Then plants faults, and each must be found. tests/e2e/test_pods.py tests running pods.
+Then plants faults, and each must be found. tests/e2e/test_kubernetes.py tests running pods.
 """
 
 import copy
@@ -16,6 +16,7 @@ import functools
 import json
 import pathlib
 import re
+import runpy
 import subprocess
 
 import jsonschema
@@ -210,14 +211,14 @@ def check_pod(documents):
     ports = {one["name"] for one in only["ports"]}
     for kind in ("startupProbe", "livenessProbe", "readinessProbe"):
         probe = only[kind]["httpGet"]
-        assert probe["path"] in routes and probe["port"] in ports, (
+        assert probe["path"].partition("?")[0] in routes and probe["port"] in ports, (
             f"{kind}: {probe['path']} on {probe['port']} is no route"
         )
         assert probe.get("scheme") == "HTTPS", f"{kind}: the node serves only over TLS"
         # Otherwise, a pod that waits for the other initial members would be restarted.
         if kind != "readinessProbe":
-            assert probe["path"] in early, (
-                f"{kind}: {probe['path']} is not served before the bootstrap"
+            assert probe["path"] in early - {"/readyz"}, (
+                f"{kind}: {probe['path']} does not succeed before the bootstrap"
             )
     assert only["readinessProbe"]["httpGet"]["path"] != only["livenessProbe"]["httpGet"]["path"], (
         "readiness and liveness have the same path"
@@ -270,15 +271,15 @@ def check_volumes(documents):
                 endpoint["tlsConfig"]["ca"]["secret"],
                 endpoint["authorization"]["credentials"],
             )
-            wanted[ca["name"]] = {ca["key"], token["key"]}
-            assert endpoint["scheme"] == "https" and token["name"] == ca["name"], (
-                "the monitor does not use TLS and a token"
-            )
+            assert ca["name"] in wanted, "the CA would not change with the cluster secret"
+            wanted[ca["name"]].add(ca["key"])
+            wanted[token["name"]] = {token["key"]}
+            assert endpoint["scheme"] == "https", "the monitor does not use TLS"
     text = (ROOT / "docs/kubernetes.md").read_text().replace("\\\n", " ")
     for name, keys in wanted.items():
         command = re.search(rf"create secret generic {name} (.*)", text)
         assert (
-            command and set(re.findall(r"--from-(?:file|literal)=([\w.]+)=", command[1])) == keys
+            command and set(re.findall(r"--from-(?:file|literal)=([\w.]+)", command[1])) >= keys
         ), f"docs/kubernetes.md does not create the secret {name} with {', '.join(sorted(keys))}"
 
 
@@ -298,7 +299,10 @@ def check_monitoring(documents):
     ], "the PrometheusRule differs from deploy/prometheus/rules"
     dashboards = {}
     for one in documents:
-        if one["kind"] == "ConfigMap" and one["metadata"]["labels"].get("grafana_dashboard") == "1":
+        if (
+            one["kind"] == "ConfigMap"
+            and one["metadata"].get("labels", {}).get("grafana_dashboard") == "1"
+        ):
             dashboards.update(one["data"])
             assert (
                 sum(len(text.encode()) for text in one["data"].values()) <= CONFIG_MAP_MAX_BYTES
@@ -343,8 +347,35 @@ def overlays(tools_env):
 each_overlay = pytest.mark.parametrize("overlay", kustomized.OVERLAYS)
 
 
-def test_prometheus_rule_matches_the_generator():
+def test_manifests_are_rendered_from_the_chart():
     subprocess.check_call([kustomized.DIRECTORY / "generate.py", "--check"])
+
+
+def test_chart_with_all_values_under_another_name_is_consistent(schemas, tmp_path):
+    generator = runpy.run_path(str(kustomized.DIRECTORY / "generate.py"))
+    helm, chart = generator["find_helm"](), generator["CHART"]
+    values = {
+        "options": {"BITACORA_MEMORY_MAX_BYTES": 1 << 30},
+        "imagePullSecrets": [{"name": "registry"}],
+        "nodeSelector": {"disk": "ssd"},
+        "tolerations": [{"operator": "Exists"}],
+        "priorityClassName": "high",
+        "podAnnotations": {"team": "storage"},
+        "extraVolumes": [{"name": "clients", "configMap": {"name": "client-ca"}}],
+        "extraVolumeMounts": [{"name": "clients", "mountPath": "/etc/clients"}],
+        "monitoring": {"enabled": True},
+    }
+    (tmp_path / "values.yaml").write_text(yaml.safe_dump(values))
+    arguments = [chart, "--kube-version=1.34.0", "--values", tmp_path / "values.yaml"]
+    subprocess.check_call([helm, "lint", "--strict", *arguments])
+    rendered = subprocess.check_output([helm, "template", "orders", *arguments])
+    documents = [one for one in yaml.safe_load_all(rendered) if one]
+    assert list(schemas.errors(documents)) == []
+    kustomized.find(documents, "StatefulSet", "orders-bitacora")["metadata"]["namespace"] = "shop"
+    for check in (check_variables, check_members, check_services, check_monitoring):
+        check(documents)
+    env = kustomized.environment(documents, "orders-bitacora-0")
+    assert env["BITACORA_MEMORY_MAX_BYTES"] == str(1 << 30)
 
 
 @each_overlay

@@ -5,12 +5,6 @@ kind: Kustomization
 # An overlay can change the namespace: no other file names it.
 namespace: bitacora
 
-labels:
-  - pairs:
-      app.kubernetes.io/name: bitacora
-      app.kubernetes.io/part-of: bitacora
-    includeTemplates: true
-
 resources:
   - namespace.yaml
   - serviceaccount.yaml
@@ -24,6 +18,4 @@ resources:
 # ConfigMap, so Kubernetes replaces the pods one by one.
 configMapGenerator:
   - name: bitacora
-    literals:
-      - BITACORA_LOG_FORMAT=json
-      - BITACORA_LOG_LEVEL=info
+    envs: [options.env]

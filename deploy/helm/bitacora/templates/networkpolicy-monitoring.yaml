@@ -1,20 +1,22 @@
-# Adds to the base's policy: traffic is allowed if either policy allows it.
+{{- if and .Values.monitoring.enabled .Values.networkPolicy.enabled -}}
+# Adds to the other policy: traffic is allowed if either policy allows it.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: bitacora-monitoring
+  name: {{ include "bitacora.name" . }}-monitoring
+  labels:
+    {{- include "bitacora.labels" (list . "metrics") | nindent 4 }}
 spec:
   podSelector:
     matchLabels:
-      app.kubernetes.io/name: bitacora
-      app.kubernetes.io/component: node
+      {{- include "bitacora.selector" . | nindent 6 }}
   policyTypes: [Ingress, Egress]
   ingress:
     # Metrics have no separate port. The token of Prometheus may only read metrics.
     - from:
         - namespaceSelector:
             matchLabels:
-              kubernetes.io/metadata.name: monitoring
+              kubernetes.io/metadata.name: {{ .Values.monitoring.namespace }}
           podSelector:
             matchLabels:
               app.kubernetes.io/name: prometheus
@@ -24,6 +26,7 @@ spec:
     - to:
         - namespaceSelector:
             matchLabels:
-              kubernetes.io/metadata.name: monitoring
+              kubernetes.io/metadata.name: {{ .Values.monitoring.namespace }}
       ports:
         - port: 4318
+{{- end }}

@@ -1,0 +1,11 @@
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "bitacora.name" . }}
+  labels:
+    {{- include "bitacora.labels" (list . "node") | nindent 4 }}
+data:
+  {{- range $name, $value := .Values.options }}
+  {{- /* Helm reads large numbers as floats, and would print them with an exponent. */}}
+  {{ $name }}: {{ kindIs "float64" $value | ternary (toJson $value) (toString $value) | quote }}
+  {{- end }}

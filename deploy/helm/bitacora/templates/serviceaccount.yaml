@@ -1,0 +1,8 @@
+# A separate account without a token, because nodes never use the Kubernetes API.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ include "bitacora.name" . }}
+  labels:
+    {{- include "bitacora.labels" (list . "node") | nindent 4 }}
+automountServiceAccountToken: false

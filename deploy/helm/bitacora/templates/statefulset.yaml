@@ -1,0 +1,205 @@
+{{- $name := include "bitacora.name" . -}}
+{{- if lt (int .Values.replicaCount) 3 }}{{ fail "replicaCount must be at least 3: the first three pods bootstrap the cluster together" }}{{ end -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "bitacora.labels" (list . "node") | nindent 4 }}
+spec:
+  serviceName: {{ $name }}-peers
+  # To change the number: docs/kubernetes.md. After you reduce it, run `bitacora cluster remove`.
+  replicas: {{ .Values.replicaCount }}
+  # Starts all pods at once. The initial members bootstrap the cluster together, and none is ready
+  # before that.
+  # If pods started one by one, the second would wait for the first to be ready, and the first for
+  # the second to start.
+  podManagementPolicy: Parallel
+  # A new pod must be ready for this long before the next one is replaced. Before Kubernetes 1.37, this
+  # and maxUnavailable do not hold for parallel pods: apply changes only while all nodes are healthy.
+  minReadySeconds: 10
+  revisionHistoryLimit: 5
+  updateStrategy:
+    type: RollingUpdate
+    rollingUpdate:
+      maxUnavailable: 1
+  # Volumes are deleted only manually.
+  persistentVolumeClaimRetentionPolicy:
+    whenDeleted: Retain
+    whenScaled: Retain
+  selector:
+    matchLabels:
+      {{- include "bitacora.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "bitacora.selector" . | nindent 8 }}
+      annotations:
+        kubectl.kubernetes.io/default-container: bitacora
+        checksum/options: {{ toJson .Values.options | sha256sum }}
+        {{- with .Values.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+    spec:
+      serviceAccountName: {{ $name }}
+      {{- range $field := list "imagePullSecrets" "nodeSelector" "priorityClassName" "tolerations" }}
+      {{- with get $.Values $field }}
+      {{- dict $field . | toYaml | nindent 6 }}
+      {{- end }}
+      {{- end }}
+      automountServiceAccountToken: false
+      # With service links, the kubelet would set BITACORA_PORT and similar variables for the
+      # service `bitacora`. They look like node options. The node ignores them, but it is clearer
+      # without them.
+      enableServiceLinks: false
+      # Longer than the preStop hook below and drain_timeout_ms together.
+      terminationGracePeriodSeconds: 60
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      topologySpreadConstraints:
+        # If a machine of its own is required, the pod of a drained machine waits for a free one. If
+        # it moved to a machine with another node, it would stay there after the drain, and a
+        # failure of that machine would stop the cluster.
+        {{- include "bitacora.spread" (list . "kubernetes.io/hostname" .Values.requireDistinct.machines) | nindent 8 }}
+        {{- include "bitacora.spread" (list . "topology.kubernetes.io/zone" .Values.requireDistinct.zones) | nindent 8 }}
+      containers:
+        - name: bitacora
+          image: {{ include "bitacora.image" . }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          args: [serve]
+          envFrom:
+            - configMapRef:
+                name: {{ $name }}
+          # $(NAME) works only for variables defined above it.
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
+            - name: BITACORA_NODE_ID
+              value: $(POD_NAME)
+            - name: BITACORA_LISTEN
+              value: 0.0.0.0:5000
+            - name: BITACORA_CLUSTER_SECRET_FILE
+              value: /etc/bitacora/cluster.secret
+            - name: BITACORA_ADVERTISE
+              value: http://$(POD_NAME).{{ $name }}-peers.$(POD_NAMESPACE).svc:5000
+            # The initial members of the cluster, used once at the first start. Never change this
+            # list, not even when the cluster grows: pods that are not in it join the cluster.
+            - name: BITACORA_PEERS
+              value: "\
+                {{ $name }}-0={{ include "bitacora.url" (list . 0) }},\
+                {{ $name }}-1={{ include "bitacora.url" (list . 1) }},\
+                {{ $name }}-2={{ include "bitacora.url" (list . 2) }}"
+            # The first address is the service for clients: pods that are not initial members join
+            # through it. The others are pods 3 and 4, which need not exist. The initial members
+            # query them before they bootstrap a cluster. If all initial members lost their volumes
+            # while these pods still run, the cluster still exists, and a second one must not be
+            # bootstrapped.
+            - name: BITACORA_JOIN
+              value: "\
+                http://{{ $name }}.$(POD_NAMESPACE).svc:5000
+                {{- range untilStep 3 (int (max 5 .Values.replicaCount)) 1 }},\
+                {{ include "bitacora.url" (list $ .) }}
+                {{- end }}"
+            - name: BITACORA_DATA_DIR
+              value: /var/lib/bitacora
+            # Names the sender in traces. Traces are sent only if OTEL_EXPORTER_OTLP_ENDPOINT is
+            # set.
+            - name: OTEL_SERVICE_NAME
+              value: bitacora
+            - name: OTEL_RESOURCE_ATTRIBUTES
+              value: service.namespace=$(POD_NAMESPACE),k8s.namespace.name=$(POD_NAMESPACE),k8s.pod.name=$(POD_NAME)
+          ports:
+            - name: http
+              containerPort: 5000
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          # A node does not respond while it replays its log at startup. It has ten minutes for
+          # that, and the other probes start afterwards. A node that waits for other initial members
+          # does respond, so it is not restarted. The kubelet does not verify certificates.
+          startupProbe:
+            httpGet:
+              path: /livez
+              port: http
+              scheme: HTTPS
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 300
+          # Checks only that the process works, not that there is a majority: a restart would not
+          # bring back other nodes.
+          livenessProbe:
+            httpGet:
+              path: /livez
+              port: http
+              scheme: HTTPS
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          # A ready node has caught up and has a leader with a quorum. The service `bitacora`
+          # sends clients only to ready nodes. With `bootstrap=true`, a new node is also ready if the
+          # other initial members cannot start, so that a rollout goes on to correct them.
+          readinessProbe:
+            httpGet:
+              path: /readyz?bootstrap=true
+              port: http
+              scheme: HTTPS
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 3
+          lifecycle:
+            # Runs before SIGTERM, while the node still serves requests. First it transfers
+            # leadership to another node, with the admin token of the cluster secret. Then the node
+            # keeps serving until every machine knows that this pod is terminating. The hook does
+            # not remove the member, because it cannot distinguish a restart from a permanent
+            # removal.
+            preStop:
+              exec:
+                command:
+                  [/usr/local/bin/bitacora, cluster, transfer, --if-leader, --timeout, 20s, --linger, 5s]
+          resources:
+            {{- toYaml .Values.resources | nindent 12 }}
+          volumeMounts:
+            - name: data
+              mountPath: /var/lib/bitacora
+            - name: secret
+              mountPath: /etc/bitacora
+              readOnly: true
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+      volumes:
+        # Created manually (docs/kubernetes.md), so that no repository contains it. If it changes,
+        # the nodes need no restart.
+        - name: secret
+          secret:
+            secretName: {{ .Values.existingSecret }}
+            # Only for the group that fsGroup names.
+            defaultMode: 0440
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [{{ .Values.persistence.accessMode }}]
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.persistence.size }}
