@@ -20,5 +20,6 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("peer_messages", bitacora_consensus::fuzzing::fuzz_messages),
     ("commands", bitacora_consensus::fuzzing::fuzz_state_machine),
     ("snapshots", bitacora_consensus::fuzzing::fuzz_data_files),
+    ("etcd_snapshots", bitacora_etcd_snapshot::fuzzing::fuzz_database),
     ("http_inputs", api::fuzzing::fuzz_http_inputs),
 ];

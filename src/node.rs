@@ -67,7 +67,7 @@ pub async fn run(
     telemetry: Telemetry,
     stop: impl Future<Output = ()> + Send,
 ) -> Result<(), NodeError> {
-    run_with_environment(config, os, Arc::new(SystemEnvironment), telemetry, stop).await
+    run_with_environment(config, os, Arc::new(SystemEnvironment::default()), telemetry, stop).await
 }
 
 /// Like [`run`], with a custom network and log driver.
@@ -403,7 +403,9 @@ impl Node {
         } else {
             Arc::new(BootstrapHandler(bootstrapper.clone()))
         };
+        let waiting = bootstrapper.clone();
         Routes::from(api::server::bootstrap_routes::router(BootstrapState {
+            waits_for_absent_members: Arc::new(move || waiting.waits_for_absent_members()),
             inbox: Inbox::new(None, handler),
             progress: bootstrapper.progress_text(),
             node_info: self.me.clone(),

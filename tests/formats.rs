@@ -146,7 +146,7 @@ fn golden_tokens() -> Vec<(&'static str, Proposal)> {
         metrics: true,
         admin: false,
     };
-    let (name, hash) = (principal.name.clone(), [7; 32]);
+    let (name, hash) = (principal.name.as_str().parse().unwrap(), [7; 32]);
     let new = NewToken { id, name, hash, rights, expires_unix_ms: 1_773_776_000_123 };
     let end = TokenChange::Remove { id: TokenId::new(1), reason: TokenRemovalReason::Expired };
     vec![

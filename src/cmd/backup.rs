@@ -4,7 +4,7 @@
 //! `consensus::archive::backup` defines the format.
 
 use std::fs::{self, File};
-use std::io::{BufReader, IsTerminal, Read, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,9 +14,12 @@ use bitacora_cli::options::ClientArgs;
 use bitacora_cli::output::{self, OutputFormat, or_dash};
 use bitacora_client::tools::Download;
 use bitacora_client::{Error, Method, Request};
-use bitacora_consensus::archive::backup::{self, BackupError, SnapshotError, VerifiedBackup};
+use bitacora_consensus::archive::backup::VerifiedBackup;
+use bitacora_etcd_snapshot::Import;
 use bitacora_os::disk::{Disk, SystemDisk};
 use tokio::time::Instant;
+
+use super::archive::{Archive, describe_import, display_name, is_stdio, read_backup};
 
 /// The interval between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,7 +45,7 @@ pub struct BackupArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum BackupCommand {
-    /// Verify a backup and summarize its contents
+    /// Verify a backup or an etcd snapshot, and summarize its contents
     ///
     /// Example: bitacora backup verify state.bitacora
     Verify {
@@ -57,9 +60,10 @@ enum BackupCommand {
 /// Saves or verifies a backup.
 pub async fn backup(args: BackupArgs) -> Result<Exit, CliError> {
     match (&args.command, &args.file) {
-        (Some(BackupCommand::Verify { file, output }), _) => {
-            print_summary(file, &read_and_verify(file)?, *output);
-        }
+        (Some(BackupCommand::Verify { file, output }), _) => match Archive::read(file)? {
+            Archive::Backup(backup) => print_summary(file, &backup, *output),
+            Archive::Etcd(import) => print_import(file, &import, *output),
+        },
         (None, Some(file)) => return run_until_signal(save(&args, file)).await,
         (None, None) => return Err(CliError::Usage("name the file to write".to_owned())),
     }
@@ -90,7 +94,8 @@ async fn save(args: &BackupArgs, file: &Path) -> Result<Exit, CliError> {
     let mut written = File::create(&temporary.0).map_err(failed)?;
     copy_download(&mut download, &mut written, &name).await?;
     written.sync_all().map_err(failed)?;
-    let contents = read_and_verify(&temporary.0).map_err(|failure| match failure {
+    let written = File::open(&temporary.0).map_err(failed)?;
+    let contents = read_backup(&temporary.0, written).map_err(|failure| match failure {
         CliError::CorruptBackup { reason: why, .. } => {
             CliError::Other(format!("{} sent a backup that is not valid: {why}", download.url))
         }
@@ -164,35 +169,12 @@ impl Drop for TempFile {
     }
 }
 
-/// The name of a file in messages.
-fn display_name(file: &Path) -> String {
-    if is_stdio(file) { "stdin".to_owned() } else { file.display().to_string() }
-}
-
-fn is_stdio(file: &Path) -> bool {
-    file.as_os_str() == "-"
-}
-
-/// Reads and checks a whole backup.
-pub(super) fn read_and_verify(file: &Path) -> Result<VerifiedBackup, CliError> {
-    let failed = |error| CliError::io(format!("cannot read {}", display_name(file)), error);
-    let from: Box<dyn Read> = if is_stdio(file) {
-        if std::io::stdin().is_terminal() {
-            output::print_stderr("reading a backup from stdin");
-        }
-        Box::new(std::io::stdin().lock())
-    } else {
-        Box::new(File::open(file).map_err(failed)?)
-    };
-    backup::read_and_verify(BufReader::with_capacity(1 << 20, from)).map_err(|error| match error {
-        error if error.is_corruption() => {
-            CliError::CorruptBackup { file: display_name(file), reason: error.to_string() }
-        }
-        BackupError::Read(error) | BackupError::Snapshot(SnapshotError::Read(error)) => {
-            failed(error)
-        }
-        error => CliError::Other(format!("{}: {error}", display_name(file))),
-    })
+fn print_import(file: &Path, import: &Import, format: OutputFormat) {
+    let (name, (text, etcd)) = (display_name(file), describe_import(import));
+    output::print_line(&match format {
+        OutputFormat::Json => serde_json::json!({"file": name, "etcd": etcd}).to_string(),
+        OutputFormat::Table => format!("{name}: good\n{text}"),
+    });
 }
 
 fn print_summary(file: &Path, contents: &VerifiedBackup, format: OutputFormat) {

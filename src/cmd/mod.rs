@@ -2,6 +2,7 @@
 //!
 //! The commands here run nodes or read their files. All others are in `bitacora_cli`.
 
+mod archive;
 pub mod backup;
 pub mod check;
 pub mod completions;

@@ -1,4 +1,4 @@
-//! `bitacora restore FILE`: creates a new cluster of one node from a backup.
+//! `bitacora restore FILE`: creates a new cluster of one node from a backup or an etcd snapshot.
 
 use std::fs;
 use std::io;
@@ -10,7 +10,7 @@ use bitacora_cli::exit::Exit;
 use bitacora_cli::options::parse_url;
 use bitacora_cli::output::{self, OutputFormat};
 use bitacora_client::tools::authority;
-use bitacora_consensus::archive::backup::BackupHeader;
+use bitacora_consensus::archive::backup::VerifiedBackup;
 use bitacora_consensus::archive::restore::{self, RestoreTarget};
 use bitacora_consensus::error::{StartError, WalError};
 use bitacora_consensus::identity::{Identity, IdentityError};
@@ -19,7 +19,7 @@ use bitacora_os::disk::is_disk_failure;
 use bitacora_types::{Index, NodeName, NodeUrl};
 use serde_json::json;
 
-use super::backup;
+use super::archive::{Archive, describe_import};
 use crate::node::{LOCK_FILE, LOG_DIR};
 
 /// The directory that a new file system contains.
@@ -28,7 +28,7 @@ const LOST_AND_FOUND: &str = "lost+found";
 /// `bitacora restore`.
 #[derive(Debug, clap::Args)]
 pub struct RestoreArgs {
-    /// The backup file, or - for stdin
+    /// A backup, or a file from `etcdctl snapshot save`; - for stdin
     file: PathBuf,
     /// The data directory of the new node: it must be empty or not exist
     #[arg(long, value_name = "DIRECTORY")]
@@ -55,9 +55,15 @@ pub fn restore(args: &RestoreArgs) -> Result<Exit, CliError> {
             "{dir} is not empty (it contains {found}): choose an empty or a new directory"
         )));
     }
-    let contents = backup::read_and_verify(&args.file)?;
-    let (os, head) = (Os::system(), &contents.header);
-    let index = restore::restored_index(head, os.clock.wall_unix_ms());
+    let (archive, os) = (Archive::read(&args.file)?, Os::system());
+    let now_ms = os.clock.wall_unix_ms();
+    let index = match &archive {
+        Archive::Backup(VerifiedBackup { header, .. }) => {
+            restore::restored_index(Index::new(header.index), header.created_unix_ms, now_ms)
+        }
+        // A snapshot of etcd has no date.
+        Archive::Etcd(import) => restore::restored_index(import.revision, now_ms, now_ms),
+    };
     let index = index.map_err(|error| CliError::Other(error.to_string()))?;
     os.disk.create_dir_all(&args.data_dir).map_err(dir_error)?;
     let _lock = os.disk.lock(&args.data_dir.join(LOCK_FILE)).map_err(dir_error)?;
@@ -69,7 +75,7 @@ pub fn restore(args: &RestoreArgs) -> Result<Exit, CliError> {
         url: args.advertise.clone(),
         index,
     };
-    let identity = match restore::restore(&os, &contents, &target) {
+    let identity = match restore::restore(&os, archive.state(), &target) {
         Ok(identity) => identity,
         Err(error) => {
             let why = format!("cannot restore into {dir}: {error}. Empty it before you try again");
@@ -80,40 +86,61 @@ pub fn restore(args: &RestoreArgs) -> Result<Exit, CliError> {
             return Ok(if is_caused_by_disk(&error) { Exit::Disk } else { Exit::Error });
         }
     };
-    print_result(args, head, &identity, index);
+    print_result(args, &archive, &identity, index);
     Ok(Exit::Ok)
 }
 
 /// Prints what was created and how to start it.
-fn print_result(args: &RestoreArgs, head: &BackupHeader, identity: &Identity, index: Index) {
-    let (dir, old) = (args.data_dir.display(), &head.cluster_id);
-    let (name, url) = (&args.node_id, &args.advertise);
+fn print_result(args: &RestoreArgs, archive: &Archive, identity: &Identity, index: Index) {
+    let (dir, name, url) = (args.data_dir.display(), &args.node_id, &args.advertise);
+    let view = archive.state().current();
+    let (keys, last) = (view.len(), view.applied().map_or(0, |applied| applied.index.get()));
+    let (origin, (field, details)) = match archive {
+        Archive::Backup(VerifiedBackup { header, .. }) => {
+            let old = &header.cluster_id;
+            let text = format!(
+                "(the backup comes from cluster {old}; nodes of the two clusters refuse each other)"
+            );
+            (text, ("from_cluster_id", json!(old)))
+        }
+        Archive::Etcd(import) => {
+            let (text, details) = describe_import(import);
+            (text, ("etcd", details))
+        }
+    };
     if args.output == OutputFormat::Json {
         let document = json!({
             "node": name.as_str(), "data_dir": dir.to_string(), "url": url.as_str(),
-            "cluster_id": identity.cluster.to_string(), "from_cluster_id": old,
-            "keys": head.keys, "index": head.index, "restored_index": index.get(),
+            "cluster_id": identity.cluster.to_string(), field: details,
+            "keys": keys, "index": last, "restored_index": index.get(),
         });
         output::print_line(&document.to_string());
         return;
     }
+    let listen = listen_address(url);
+    let secret = if url.is_loopback() { "" } else { " --cluster-secret-file cluster.secret" };
+    let first_step = if secret.is_empty() {
+        ""
+    } else {
+        "Unless you have a cluster secret, create one, and copy it to the other nodes:\n\
+         \x20 bitacora secret new --file cluster.secret\n"
+    };
     output::print_message(&format!(
-        "restored {} keys as of index {} into {dir}: node {name} of the new cluster {}\n\
-         (the backup comes from cluster {old}; nodes of the two clusters refuse each other)\n\
+        "restored {keys} keys as of index {last} into {dir}: node {name} of the new cluster {}\n\
+         {origin}\n\
          New entries follow index {index}, above all that the old cluster can have used.\n\
          \n\
+         {first_step}\
          Start this node:\n\
-         \x20 bitacora serve --node-id {name} --data-dir {dir} --advertise {url} --listen {}\n\
+         \x20 bitacora serve --node-id {name} --data-dir {dir} --advertise {url} \
+         --listen {listen}{secret}\n\
          Then start each other node with an empty data directory:\n\
          \x20 BITACORA_JOIN={url} bitacora serve --node-id NAME --data-dir DIRECTORY \
-         --advertise URL --listen ADDRESS:PORT\n\
+         --advertise URL --listen ADDRESS:PORT{secret}\n\
          \n\
          Or, if the data directory is called DIR/node1, start three nodes on this machine:\n\
          \x20 bitacora up --data-dir DIR",
-        head.keys,
-        head.index,
         identity.cluster,
-        listen_address(url),
     ));
 }
 

@@ -50,6 +50,10 @@ fn the_first_inputs_are_written() {
     write_command_seeds();
     write_snapshot_seeds();
     write_http_seeds();
+    for keys in 0..10 {
+        let database = bitacora_etcd_snapshot::fuzzing::seed(keys);
+        write_seed("etcd_snapshots", &format!("keys-{keys}"), &database);
+    }
 }
 
 fn golden(name: &str) -> Vec<u8> {

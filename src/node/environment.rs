@@ -10,6 +10,7 @@ use bitacora_consensus::Consensus;
 use bitacora_os::socket::enable_keepalive;
 use bitacora_peer::client::HttpTransport;
 use bitacora_peer::proxy::{Forwarder, HttpForwarder};
+use bitacora_peer::resolver::Resolver;
 use bitacora_peer::{BoxFuture, Transport};
 use bitacora_security::keyring::Keyring;
 use bitacora_tasks::Worker;
@@ -61,15 +62,18 @@ pub trait Environment: Send + Sync + 'static {
 }
 
 /// The environment of a real node.
-pub struct SystemEnvironment;
+#[derive(Default)]
+pub struct SystemEnvironment {
+    resolver: Resolver,
+}
 
 impl Environment for SystemEnvironment {
     fn transport(&self, thread: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport> {
-        Arc::new(HttpTransport::new(thread, keyring))
+        Arc::new(HttpTransport::new(thread, keyring, self.resolver.clone()))
     }
 
     fn forwarder(&self, keyring: Option<&Keyring>) -> Arc<dyn Forwarder> {
-        Arc::new(HttpForwarder::new(keyring))
+        Arc::new(HttpForwarder::new(keyring, self.resolver.clone()))
     }
 
     fn listen(&self, address: SocketAddr) -> BoxFuture<io::Result<Listener>> {

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use bitacora_config::{Config, InsecureMode};
+use bitacora_config::{Config, InsecureMode, SecurityConfig};
 use bitacora_os::Os;
 use bitacora_security::keyring::{KeyFiles, Keyring, KeyringError, RELOAD_INTERVAL};
 use bitacora_security::secret::is_world_accessible;
@@ -34,7 +34,8 @@ pub(super) fn open(
              everything: chmod o-r"
         );
     }
-    let files = KeyFiles { secret, custom_certificate: config.security.custom_certificate.clone() };
+    let SecurityConfig { custom_certificate, client_ca, .. } = config.security.clone();
+    let files = KeyFiles { secret, custom_certificate, client_ca };
     let names =
         config.node.hosts().chain(["localhost", "127.0.0.1", "::1"].map(str::to_owned)).collect();
     let keyring = Keyring::open(files, names, insecure == InsecureMode::All, os.clone())?;

@@ -38,7 +38,9 @@ impl Store {
         principal: Option<&Principal>,
         lease: LeaseId,
     ) -> Result<(), StoreError> {
-        let Some(principal) = principal.filter(|it| it.token != TokenId::ADMIN) else {
+        let is_restricted =
+            |it: &&Principal| ![TokenId::ADMIN, TokenId::CERTIFICATE].contains(&it.token);
+        let Some(principal) = principal.filter(is_restricted) else {
             return Ok(());
         };
         match state.token(principal.token) {

@@ -21,6 +21,7 @@ mod backup;
 mod bad_input;
 mod catch_up;
 mod cli;
+mod client_certificates;
 mod connections;
 mod disk_full;
 mod doctor;

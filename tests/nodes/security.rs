@@ -342,7 +342,7 @@ fn a_new_token_is_valid_at_once_on_every_node() {
 fn peer_tls_config(cluster: &Cluster, secret: &str) -> Arc<rustls::ClientConfig> {
     let file = cluster.path().join("peer.secret");
     std::fs::write(&file, secret).unwrap();
-    let files = KeyFiles { secret: file, custom_certificate: None };
+    let files = KeyFiles { secret: file, custom_certificate: None, client_ca: None };
     let keyring = Keyring::open(files, Vec::new(), false, Os::system()).unwrap();
     Arc::new(keyring.current_tls().peer_client_config())
 }

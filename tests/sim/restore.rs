@@ -74,10 +74,16 @@ impl Simulation {
             log_dir: &data_dir.join(LOG_DIR),
             name: Plan::name(0),
             url: Plan::url(0),
-            index: restored_index(&backup.header, clock.wall_unix_ms()).unwrap(),
+            index: restored_index(
+                bitacora_types::Index::new(backup.header.index),
+                backup.header.created_unix_ms,
+                clock.wall_unix_ms(),
+            )
+            .unwrap(),
         };
         let random = Random::from_seed(clock.wall_unix_ms());
-        restore(&Os { clock, disk: Arc::new(host.disk.clone()), random }, backup, &target).unwrap();
+        restore(&Os { clock, disk: Arc::new(host.disk.clone()), random }, &backup.state, &target)
+            .unwrap();
         run.bootstrap().await;
         run
     }

@@ -11,6 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{CertificateError, ClientConfig, InvalidMessage, RootCertStore};
 use rustls_platform_verifier::BuilderVerifierExt;
 
+use crate::ca_verifier::CaVerifier;
 use crate::error::Error;
 
 /// The token that a client sends, and the CA with which it verifies the nodes.
@@ -54,11 +55,14 @@ impl Credentials {
             Error::NotSent(format!("TLS requires a CA (set BITACORA_CA_FILE): {error}"))
         };
         #[expect(deprecated, reason = "only because ring has no post-quantum algorithms")]
-        let provider = rustls::crypto::ring::default_provider();
-        let builder = ClientConfig::builder_with_provider(Arc::new(provider));
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let builder = ClientConfig::builder_with_provider(provider.clone());
         let builder = builder.with_safe_default_protocol_versions().map_err(tls_error)?;
         let builder = match &self.ca {
-            Some(ca) => builder.with_root_certificates(root_store(ca)?),
+            Some(ca) => {
+                let verifier = CaVerifier::new(root_store(ca)?, provider)?;
+                builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
+            }
             None if is_needed => builder.with_platform_verifier().map_err(tls_error)?,
             None => builder.with_root_certificates(RootCertStore::empty()),
         };

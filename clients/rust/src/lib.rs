@@ -1,6 +1,7 @@
 //! The Rust client of bitacora.
 #![doc = include_str!("../README.md")]
 
+mod ca_verifier;
 mod client;
 mod credentials;
 mod error;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 
-use bitacora_types::TokenName;
+use bitacora_types::{PrincipalName, TokenName};
 
 /// The clients that have one fair share together.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -14,6 +14,8 @@ pub enum Tenant {
     Node,
     /// The clients whose token has this name.
     Token(TokenName),
+    /// The clients whose certificate has this name.
+    Certificate(PrincipalName),
     /// The clients at this address, on a node that requires no token.
     Address(IpAddr),
 }
@@ -35,6 +37,7 @@ impl Tenant {
     pub fn parse_client(text: &str) -> Option<Self> {
         match text.split_once(':')? {
             ("token", name) => name.parse().ok().map(Self::Token),
+            ("cert", _) => text.parse().ok().map(Self::Certificate),
             ("address", address) => address.parse::<IpAddr>().ok().map(Self::from),
             _ => None,
         }
@@ -47,6 +50,7 @@ impl fmt::Display for Tenant {
             Self::Anonymous => f.write_str("anonymous"),
             Self::Node => f.write_str("node"),
             Self::Token(name) => write!(f, "token:{name}"),
+            Self::Certificate(name) => name.fmt(f),
             Self::Address(address) => write!(f, "address:{address}"),
         }
     }

@@ -260,6 +260,8 @@ pub struct SecurityConfig {
     pub insecure: InsecureMode,
     /// `tls_cert` and `tls_key`: the certificate that clients see. `None`: the node issues its own.
     pub custom_certificate: Option<(PathBuf, PathBuf)>,
+    /// `client_ca`: the authorities whose certificates authenticate clients.
+    pub client_ca: Option<PathBuf>,
 }
 
 /// Which callers may use plain HTTP without authentication.

@@ -98,6 +98,7 @@ pub struct ConfigDraft {
     pub insecure: InsecureMode,
     pub tls_cert: Option<PathBuf>,
     pub tls_key: Option<PathBuf>,
+    pub client_ca: Option<PathBuf>,
     pub enable_faults: bool,
 }
 
@@ -171,6 +172,10 @@ pub const OPTIONS: &[OptionSpec] = &[
     row("tls_key", "\"\"", "FILE",
         Text(|draft, text| { draft.tls_key = optional_path(text); Ok(()) }),
         "Private key of tls_cert, as PEM."),
+    row("client_ca", "\"\"", "FILE",
+        Text(|draft, text| { draft.client_ca = optional_path(text); Ok(()) }),
+        "CA certificates, as PEM. A client with a certificate from them needs no token, and may \
+         read and write all keys, but not administer the cluster. Reloaded when it changes."),
     row("heartbeat_interval_ms", "100", "milliseconds",
         Number(1, HOUR_MS, |draft, n| draft.timing.heartbeat_interval = ms(n)),
         "Interval between leader heartbeats. Must be less than half of \

@@ -186,7 +186,13 @@ impl Validator {
         self.require(is_complete, &["tls_cert", "tls_key", "cluster_secret_file"], || {
             "expected all three: a certificate, its key, and the cluster secret".to_owned()
         });
-        SecurityConfig { secret_file, insecure, custom_certificate: own.0.zip(own.1) }
+        let client_ca = self.draft.client_ca.take();
+        self.require(has_secret || client_ca.is_none(), &["client_ca", "cluster_secret_file"], || {
+            "without a cluster secret, a node has no TLS and lets every client in. Generate one \
+             with: bitacora secret new --file cluster.secret"
+                .to_owned()
+        });
+        SecurityConfig { secret_file, insecure, custom_certificate: own.0.zip(own.1), client_ca }
     }
 
     fn build_node(&mut self) -> Option<NodeConfig> {

@@ -9,20 +9,21 @@
 //!   a late response never counts for another message.
 
 use std::io;
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::Ipv6Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_security::keyring::Keyring;
 use bitacora_tasks::Worker;
 use bitacora_telemetry::traces::TRACEPARENT;
-use bitacora_types::{LOCALHOST, NodeUrl};
+use bitacora_types::NodeUrl;
 use bytes::Bytes;
 use reqwest::Method;
 use reqwest::header::HeaderMap;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 
 use super::pool::{Limits, Pool};
+use super::resolver::{Resolver, is_unknown_name};
 use super::{
     BoxFuture, HttpRequest, HttpResponse, Message, PeerError, TrafficClass, Transport, with_timeout,
 };
@@ -36,13 +37,14 @@ pub struct HttpTransport {
     control: Arc<Pool>,
     snapshot: Arc<Pool>,
     thread: Worker,
+    resolver: Resolver,
 }
 
 impl HttpTransport {
     /// Messages are sent from `thread`, over TLS if there is a `keyring`.
-    pub fn new(thread: Worker, keyring: Option<&Keyring>) -> Self {
-        let pool = || Arc::new(Pool::new(keyring, LIMITS));
-        Self { log: pool(), control: pool(), snapshot: pool(), thread }
+    pub fn new(thread: Worker, keyring: Option<&Keyring>, resolver: Resolver) -> Self {
+        let pool = || Arc::new(Pool::new(keyring, resolver.clone(), LIMITS));
+        Self { log: pool(), control: pool(), snapshot: pool(), thread, resolver }
     }
 
     fn pool(&self, lane: TrafficClass) -> Arc<Pool> {
@@ -70,34 +72,37 @@ impl Transport for HttpTransport {
     }
 
     fn refuses_connections(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool> {
-        let to = to.clone();
+        let (resolver, to) = (self.resolver.clone(), to.clone());
         Box::pin(async move {
-            tokio::time::timeout(timeout, refuses_connections(&to)).await.unwrap_or(false)
+            tokio::time::timeout(timeout, refuses_connections(&resolver, &to))
+                .await
+                .unwrap_or(false)
         })
+    }
+
+    fn refresh_addresses(&self, nodes: &[NodeUrl]) {
+        self.resolver.refresh(nodes);
     }
 }
 
 /// Whether every address of the URL refuses connections.
-async fn refuses_connections(to: &NodeUrl) -> bool {
-    let Ok(addresses) = resolve(to).await else { return false };
+async fn refuses_connections(resolver: &Resolver, to: &NodeUrl) -> bool {
+    let port = to.authority().rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+    let Some(port) = port else { return false };
+    let addresses = match resolver.addresses(to.host()).await {
+        Ok(addresses) => addresses,
+        Err(error) => return is_unknown_name(&error),
+    };
     let mut refused = 0;
     for address in addresses {
-        match TcpStream::connect(address).await {
+        match TcpStream::connect((address, port)).await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => refused += 1,
             // This machine has no IPv6.
-            Err(_) if address.ip() == Ipv6Addr::LOCALHOST => {}
+            Err(_) if address == Ipv6Addr::LOCALHOST => {}
             Ok(_) | Err(_) => return false,
         }
     }
     refused > 0
-}
-
-/// The addresses of a node, in the order in which they are tried.
-async fn resolve(node: &NodeUrl) -> io::Result<Vec<SocketAddr>> {
-    Ok(match node.authority().strip_prefix("localhost:").map(str::parse) {
-        Some(Ok(port)) => LOCALHOST.map(|it| SocketAddr::new(it.ip(), port)).into(),
-        _ => lookup_host(node.authority()).await?.collect(),
-    })
 }
 
 fn request(Message { rpc, body, trace }: Message) -> HttpRequest {
@@ -156,7 +161,7 @@ mod tests {
         async fn new() -> Self {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let url = format!("http://localhost:{}", listener.local_addr().unwrap().port());
-            let transport = HttpTransport::new(Worker::current(), None);
+            let transport = HttpTransport::new(Worker::current(), None, Resolver::default());
             Self { transport, listener, url: url.parse().unwrap() }
         }
 
@@ -233,8 +238,10 @@ mod tests {
     async fn a_node_at_the_other_localhost_is_not_taken_for_dead() {
         let listener = TcpListener::bind("[::1]:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        assert!(!refuses_connections(&url.parse().unwrap()).await);
-        assert!(refuses_connections(&"http://localhost:1".parse().unwrap()).await);
+        assert!(!refuses_connections(&Resolver::default(), &url.parse().unwrap()).await);
+        assert!(
+            refuses_connections(&Resolver::default(), &"http://localhost:1".parse().unwrap()).await
+        );
     }
 
     #[tokio::test]

@@ -102,6 +102,10 @@ impl Transport for FaultyTransport {
         })
     }
 
+    fn refresh_addresses(&self, nodes: &[NodeUrl]) {
+        self.inner.refresh_addresses(nodes);
+    }
+
     fn refuses_connections(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool> {
         let (inner, link_faults, to) = (self.inner.clone(), self.link_faults.clone(), to.clone());
         Box::pin(async move {

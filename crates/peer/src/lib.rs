@@ -13,6 +13,7 @@ pub mod fault_injection;
 pub mod inbox;
 mod pool;
 pub mod proxy;
+pub mod resolver;
 mod scheme;
 
 use std::fmt;
@@ -155,8 +156,12 @@ pub trait Transport: Send + Sync + 'static {
     ) -> BoxFuture<Result<Bytes, PeerError>>;
 
     /// Whether the machine at `to` refuses a connection within `timeout`, because no process
-    /// listens there. False in all other cases, also if the machine does not respond.
+    /// listens there, or DNS says that there is no such machine. False in all other cases, also if
+    /// the machine does not respond.
     fn refuses_connections(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool>;
+
+    /// Keeps the addresses of these nodes up to date. Call it regularly; it does not wait.
+    fn refresh_addresses(&self, _nodes: &[NodeUrl]) {}
 }
 
 /// Waits for a response, at most `timeout`.

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use bitacora_os::lock;
 use bitacora_security::keyring::Keyring;
-use bitacora_types::{LOCALHOST, NodeUrl};
+use bitacora_types::NodeUrl;
 use bytes::Bytes;
 use reqwest::header::{AUTHORIZATION, HeaderMap};
 use reqwest::{Client, Method};
 
 use super::PeerError;
+use super::resolver::Resolver;
 use super::scheme::{Scheme, SchemeSelector, connect_error, request_error};
 
 /// How long an idle connection is used again: longer than any heartbeat interval, but shorter than
@@ -60,13 +61,14 @@ pub(super) struct Limits {
 pub(super) struct Pool {
     limits: Limits,
     schemes: SchemeSelector,
-    /// With the version of the keys for which it was built.
-    client: Mutex<Option<(u64, Client)>>,
+    resolver: Resolver,
+    /// With the versions of the keys and of the addresses for which it was built.
+    client: Mutex<Option<([u64; 2], Client)>>,
 }
 
 impl Pool {
-    pub(super) fn new(keyring: Option<&Keyring>, limits: Limits) -> Self {
-        Self { limits, schemes: SchemeSelector::new(keyring), client: Mutex::default() }
+    pub(super) fn new(keyring: Option<&Keyring>, resolver: Resolver, limits: Limits) -> Self {
+        Self { limits, schemes: SchemeSelector::new(keyring), resolver, client: Mutex::default() }
     }
 
     /// Sends a request and reads the whole response. The caller sets the deadline.
@@ -110,9 +112,10 @@ impl Pool {
         Ok(HttpResponse { status: response.status().as_u16(), headers, body: body.into() })
     }
 
-    /// The client for the current keys.
+    /// The client for the current keys and addresses.
     fn client(&self) -> reqwest::Result<Client> {
-        let (mut cached, version) = (lock(&self.client), self.schemes.keys_version());
+        let version = [self.schemes.keys_version(), self.resolver.version()];
+        let mut cached = lock(&self.client);
         match &*cached {
             Some((built_for, client)) if *built_for == version => Ok(client.clone()),
             _ => Ok(cached.insert((version, self.build()?)).1.clone()),
@@ -125,7 +128,7 @@ impl Pool {
         let builder = Client::builder()
             .http1_only()
             .no_proxy()
-            .resolve_to_addrs("localhost", &LOCALHOST)
+            .dns_resolver(self.resolver.clone())
             .tcp_nodelay(true)
             // A redirect could send data to an unknown machine, and a retry could repeat a write.
             .redirect(reqwest::redirect::Policy::none())

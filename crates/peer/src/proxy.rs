@@ -12,6 +12,7 @@ use bitacora_types::NodeUrl;
 
 use super::fault_injection::LinkFaults;
 use super::pool::{Limits, Pool};
+use super::resolver::Resolver;
 use super::{BoxFuture, HttpRequest, HttpResponse, PeerError, with_timeout};
 
 const LIMITS: Limits = Limits {
@@ -40,8 +41,8 @@ pub struct HttpForwarder(Arc<Pool>);
 
 impl HttpForwarder {
     /// Uses TLS if there is a `keyring`.
-    pub fn new(keyring: Option<&Keyring>) -> Self {
-        Self(Arc::new(Pool::new(keyring, LIMITS)))
+    pub fn new(keyring: Option<&Keyring>, resolver: Resolver) -> Self {
+        Self(Arc::new(Pool::new(keyring, resolver, LIMITS)))
     }
 }
 

@@ -8,6 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::{StartHandshake, TlsStream};
 
+use super::client_certificate::ClientCertificate;
 use super::keyring::Keyring;
 use super::secret::KeyId;
 use super::tls::{ALPN_HTTP2, ALPN_PEER};
@@ -21,6 +22,16 @@ pub type ServerTlsStream<S> = TlsStream<S>;
 /// Whether ALPN selected HTTP/2.
 pub fn negotiated_http2<S>(connection: &ServerTlsStream<S>) -> bool {
     connection.get_ref().1.alpn_protocol() == Some(ALPN_HTTP2)
+}
+
+/// What the other side has proved in the handshake.
+pub enum TlsIdentity {
+    /// A client without a certificate.
+    Unknown,
+    /// A client with a certificate from `client_ca`.
+    Client(ClientCertificate),
+    /// A node that knows this key.
+    Node(KeyId),
 }
 
 /// A connection whose `ClientHello` has arrived.
@@ -43,30 +54,36 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PendingHandshake<S> {
         hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == ALPN_PEER))
     }
 
-    /// Finishes the handshake. Returns the key of the other side if it is a node. `local` is the
-    /// address to which a client has connected.
+    /// Finishes the handshake. `local` is the address to which a client has connected.
     ///
     /// # Errors
-    /// The other side does not trust this node, or a node presented no certificate of the cluster.
+    /// The other side does not trust this node, or this node does not trust its certificate.
     pub async fn finish(
         self,
         keyring: &Keyring,
         local: IpAddr,
-    ) -> io::Result<(ServerTlsStream<S>, Option<KeyId>)> {
+    ) -> io::Result<(ServerTlsStream<S>, TlsIdentity)> {
         let (tls, is_node) = (keyring.current_tls(), self.claims_to_be_peer());
         let config = if is_node {
             tls.peer_server_config()
         } else {
-            let hello = self.0.client_hello();
-            tls.api_server_config(hello.server_name(), local, keyring.now())
-                .map_err(io::Error::other)?
+            let config = tls.api_server_config(&self.0.client_hello(), local, keyring.now());
+            config.map_err(io::Error::other)?
         };
-        let stream = self.0.into_stream(config).await?;
-        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let key = certificate.and_then(|certificate| tls.find_signer(certificate));
-        if is_node && key.is_none() {
-            return Err(io::Error::other("the certificate of a node has no known key"));
-        }
-        Ok((stream, key))
+        let stream = self.0.into_stream(config).await.map_err(|error| {
+            // Hidden from `refusal_reason`, which is about clients.
+            if is_node { io::Error::other(error.to_string()) } else { error }
+        })?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        // SC4.
+        let identity = if is_node {
+            let key = chain.first().and_then(|certificate| tls.find_signer(certificate));
+            let unknown = || io::Error::other("the certificate of a node has no known key");
+            TlsIdentity::Node(key.ok_or_else(unknown)?)
+        } else {
+            let certificate = ClientCertificate::new(chain, tls.keys_version());
+            certificate.map_or(TlsIdentity::Unknown, TlsIdentity::Client)
+        };
+        Ok((stream, identity))
     }
 }

@@ -72,7 +72,7 @@ impl CustomCertificate {
 
 /// When the leaf certificate expires. rustls does not expose this, but includes it in the error for
 /// an expired certificate, and checks expiry first.
-fn expiry(chain: &[CertificateDer<'static>]) -> Result<Duration, Error> {
+pub(super) fn expiry(chain: &[CertificateDer<'static>]) -> Result<Duration, Error> {
     let mut roots = RootCertStore::empty();
     let (first, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
     roots.add(chain.last().unwrap_or(first).clone())?;

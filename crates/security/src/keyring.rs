@@ -8,9 +8,11 @@ use std::time::Duration;
 use bitacora_os::disk::{OpenMode, read_exact_at};
 use bitacora_os::{Os, lock};
 
+use super::certificates::CertificateAuthority;
+use super::client_certificate::ClientCa;
 use super::custom_certificate::{CustomCertificate, CustomCertificateError};
-use super::secret::{Secret, SecretError};
-use super::tls::{Tls, TlsError};
+use super::secret::{KeyId, Secret, SecretError};
+use super::tls::{CustomKeys, Tls, TlsError};
 
 /// How often the files are read.
 pub const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
@@ -24,6 +26,16 @@ pub struct KeyFiles {
     pub secret: PathBuf,
     /// `tls_cert` and `tls_key`.
     pub custom_certificate: Option<(PathBuf, PathBuf)>,
+    /// `client_ca`.
+    pub client_ca: Option<PathBuf>,
+}
+
+/// What is in the [`KeyFiles`].
+#[derive(Clone, PartialEq, Eq)]
+struct Contents {
+    secret: Vec<u8>,
+    custom_certificate: Option<(Vec<u8>, Vec<u8>)>,
+    client_ca: Option<Vec<u8>>,
 }
 
 /// The current keys. Clones share them.
@@ -42,7 +54,8 @@ struct Inner {
 struct LoadedKeys {
     tls: Arc<Tls>,
     /// The file contents at the last read, even if they were refused.
-    contents: Vec<Vec<u8>>,
+    contents: Contents,
+    retired_key: Option<KeyId>,
 }
 
 /// Why the keys cannot be used. The node keeps the keys that it has.
@@ -55,6 +68,11 @@ pub enum KeyringError {
     Secret { path: PathBuf, source: SecretError },
     #[error("the certificate of this node: {0}")]
     CustomCertificate(#[from] CustomCertificateError),
+    #[error(
+        "client_ca has no valid certificate; expected a file with the line -----BEGIN \
+         CERTIFICATE-----"
+    )]
+    ClientCa,
     #[error("the keys of this node: {0}")]
     Tls(#[from] TlsError),
 }
@@ -72,16 +90,21 @@ impl Keyring {
         os: Os,
     ) -> Result<Self, KeyringError> {
         let contents = read(&files, &os)?;
-        let (secret, custom_certificate) =
-            (secret(&files, &contents)?, parse_custom_certificate(&contents)?);
-        let tls = Arc::new(Tls::new(0, secret, custom_certificate, names.clone())?);
-        let current = Mutex::new(LoadedKeys { tls, contents });
+        let custom =
+            CustomKeys { certificate: contents.certificate()?, client_ca: contents.client_ca()? };
+        let tls = Arc::new(Tls::new(0, contents.secret(&files)?, custom, names.clone())?);
+        let current = Mutex::new(LoadedKeys { tls, contents, retired_key: None });
         Ok(Self(Arc::new(Inner { files, names, allows_plaintext, os, current })))
     }
 
     /// The TLS configuration for new connections.
     pub fn current_tls(&self) -> Arc<Tls> {
         lock(&self.0.current).tls.clone()
+    }
+
+    /// The key that this process presented before the last swap.
+    pub fn retired_key(&self) -> Option<KeyId> {
+        lock(&self.0.current).retired_key
     }
 
     /// Whether other nodes may speak plain HTTP.
@@ -108,25 +131,37 @@ impl Keyring {
         if previous == contents {
             return Ok(false);
         }
-        // A bad certificate for clients must not keep an old secret in use.
-        let (custom_certificate, certificate_error) = match parse_custom_certificate(&contents) {
-            Ok(custom_certificate) => (custom_certificate, None),
-            Err(error) => (self.current_tls().custom_certificate().cloned(), Some(error)),
+        // One bad file must not keep the old contents of the others in use.
+        let (old, certificate, client_ca) =
+            (self.current_tls(), contents.certificate(), contents.client_ca());
+        let custom = CustomKeys {
+            certificate: certificate
+                .as_ref()
+                .map_or(old.custom_certificate(), Option::as_ref)
+                .cloned(),
+            client_ca: client_ca.as_ref().map_or(old.client_ca(), Option::as_ref).cloned(),
         };
-        let secret = secret(&self.0.files, &contents)?;
-        let tls = Tls::new(version, secret, custom_certificate, self.0.names.clone())?;
-        lock(&self.0.current).tls = Arc::new(tls);
-        certificate_error.map_or(Ok(true), |error| Err(error.into()))
+        let tls = Tls::new(version, contents.secret(&self.0.files)?, custom, self.0.names.clone())?;
+        let [before, after] =
+            [&*old, &tls].map(|it| it.secret().keys().first().map(CertificateAuthority::id));
+        let mut current = lock(&self.0.current);
+        current.retired_key = before.filter(|_| before != after).or(current.retired_key);
+        current.tls = Arc::new(tls);
+        certificate.and(client_ca).map(|_| true)
     }
 }
 
-fn read(files: &KeyFiles, os: &Os) -> Result<Vec<Vec<u8>>, KeyringError> {
-    let custom_certificate =
-        files.custom_certificate.iter().flat_map(|(certificates, key)| [certificates, key]);
+fn read(files: &KeyFiles, os: &Os) -> Result<Contents, KeyringError> {
     let read = |path: &PathBuf| {
         read_file(os, path).map_err(|source| KeyringError::Read { path: path.clone(), source })
     };
-    [&files.secret].into_iter().chain(custom_certificate).map(read).collect()
+    let read_both =
+        |(certificates, key): &(_, _)| Ok::<_, KeyringError>((read(certificates)?, read(key)?));
+    Ok(Contents {
+        secret: read(&files.secret)?,
+        custom_certificate: files.custom_certificate.as_ref().map(read_both).transpose()?,
+        client_ca: files.client_ca.as_ref().map(read).transpose()?,
+    })
 }
 
 fn read_file(os: &Os, path: &Path) -> io::Result<Vec<u8>> {
@@ -135,17 +170,20 @@ fn read_file(os: &Os, path: &Path) -> io::Result<Vec<u8>> {
     read_exact_at(&*file, 0, length)
 }
 
-fn secret(files: &KeyFiles, contents: &[Vec<u8>]) -> Result<Secret, KeyringError> {
-    let secret = Secret::parse(contents.first().map_or(&[][..], Vec::as_slice));
-    secret.map_err(|source| KeyringError::Secret { path: files.secret.clone(), source })
-}
+impl Contents {
+    fn secret(&self, files: &KeyFiles) -> Result<Secret, KeyringError> {
+        let secret = Secret::parse(&self.secret);
+        secret.map_err(|source| KeyringError::Secret { path: files.secret.clone(), source })
+    }
 
-fn parse_custom_certificate(
-    contents: &[Vec<u8>],
-) -> Result<Option<CustomCertificate>, CustomCertificateError> {
-    match contents {
-        [_, certificates, key] => CustomCertificate::parse(certificates, key).map(Some),
-        _ => Ok(None),
+    fn certificate(&self) -> Result<Option<CustomCertificate>, KeyringError> {
+        let files = self.custom_certificate.as_ref();
+        Ok(files.map(|(chain, key)| CustomCertificate::parse(chain, key)).transpose()?)
+    }
+
+    fn client_ca(&self) -> Result<Option<ClientCa>, KeyringError> {
+        let parse = |pem| ClientCa::parse(pem).ok_or(KeyringError::ClientCa);
+        self.client_ca.as_deref().map(parse).transpose()
     }
 }
 
@@ -155,7 +193,8 @@ mod tests {
     use crate::secret::generate;
 
     fn keyring(dir: &Path) -> Keyring {
-        let files = KeyFiles { secret: dir.join("secret"), custom_certificate: None };
+        let files =
+            KeyFiles { secret: dir.join("secret"), custom_certificate: None, client_ca: None };
         Keyring::open(files, Vec::new(), false, Os::system()).unwrap()
     }
 

@@ -9,9 +9,11 @@
 //! - SC2 When a key is no longer trusted, connections that were opened with it carry no further
 //!   message (`api/server/listener.rs`).
 //! - SC3 No secret and no token is ever logged.
+//! - SC4 A certificate from `client_ca` never authenticates a node.
 
 pub mod accept;
 pub mod certificates;
+pub mod client_certificate;
 pub mod connect;
 pub mod custom_certificate;
 pub mod keyring;

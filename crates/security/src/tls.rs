@@ -1,4 +1,4 @@
-//! TLS 1.3 with the certificates of a node.
+//! TLS with the certificates of a node: version 1.3 between nodes, and also 1.2 for clients.
 
 use std::collections::BTreeMap;
 use std::error::Error as StdError;
@@ -12,26 +12,26 @@ use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ClientHello, NoClientAuth, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
-use rustls::version::TLS13;
+use rustls::version::{TLS12, TLS13};
 use rustls::{
-    AlertDescription, ClientConfig, DigitallySignedStruct, Error, InvalidMessage, RootCertStore,
-    ServerConfig, SignatureScheme,
+    AlertDescription, ClientConfig, DigitallySignedStruct, DistinguishedName, Error,
+    InvalidMessage, RootCertStore, ServerConfig, SignatureScheme,
 };
 
 use super::certificates::{CertificateAuthority, NODE_NAME};
+use super::client_certificate::ClientCa;
 use super::crypto_provider;
 use super::custom_certificate::CustomCertificate;
 use super::secret::{KeyId, Secret};
 
 /// The protocol (ALPN) that a node offers when it connects to another node.
 pub(super) const ALPN_PEER: &[u8] = b"bitacora-node";
-/// Preferred if a client offers both.
 const ALPN_HTTP1: &[u8] = b"http/1.1";
-/// For clients of gRPC.
+/// Preferred if a client offers both, as in etcd: gRPC needs it.
 pub(super) const ALPN_HTTP2: &[u8] = b"h2";
 /// Certificates for clients are reissued after this time.
 const REISSUE_INTERVAL: Duration = Duration::from_hours(24);
@@ -43,7 +43,9 @@ pub struct Tls {
     /// Increases when the keys change.
     pub(super) keys_version: u64,
     secret: Secret,
-    custom_certificate: Option<CustomCertificate>,
+    custom: CustomKeys,
+    /// The subjects of the cluster's authorities.
+    authorities: Vec<DistinguishedName>,
     /// The key of all certificates that this node issues to itself.
     key: KeyPair,
     names: Vec<String>,
@@ -52,6 +54,13 @@ pub struct Tls {
     peer_client_config: ClientConfig,
     verifiers: Vec<(KeyId, Arc<dyn ClientCertVerifier>)>,
     leaves: Mutex<BTreeMap<(String, IpAddr), IssuedCertificate>>,
+}
+
+/// What the operator provides for connections of clients.
+#[derive(Clone, Default)]
+pub(super) struct CustomKeys {
+    pub(super) certificate: Option<CustomCertificate>,
+    pub(super) client_ca: Option<ClientCa>,
 }
 
 /// A certificate for clients, and when it was issued.
@@ -75,7 +84,7 @@ impl Tls {
     pub(super) fn new(
         version: u64,
         secret: Secret,
-        custom_certificate: Option<CustomCertificate>,
+        custom: CustomKeys,
         names: Vec<String>,
     ) -> Result<Self, TlsError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
@@ -88,10 +97,12 @@ impl Tls {
             let only = WebPkiClientVerifier::builder_with_provider(only.into(), crypto_provider());
             verifiers.push((authority.id(), only.build()?));
         }
-        let roots = Arc::new(roots);
+        let (authorities, roots) = (roots.subjects(), Arc::new(roots));
         let chain = secret.keys().first().map(|first| first.issue_for_peers(&key)).transpose()?;
         let chain: Vec<_> = chain.into_iter().collect();
-        let build = || ServerConfig::builder_with_details(crypto_provider(), Arc::new(FixedTime));
+        let build = || {
+            ServerConfig::builder_with_details(crypto_provider(), Arc::new(FixedTime::FOR_PEERS))
+        };
         let verifier =
             WebPkiClientVerifier::builder_with_provider(roots.clone(), crypto_provider());
         let mut peer_server_config = build()
@@ -101,35 +112,31 @@ impl Tls {
         peer_server_config.alpn_protocols = vec![ALPN_PEER.to_vec()];
         // A resumed session would present no certificate.
         peer_server_config.send_tls13_tickets = 0;
+        let client_ca =
+            custom.client_ca.clone().map_or_else(|| Arc::new(NoClientAuth) as _, |it| it.0);
+        // All of rustls' cipher suites for TLS 1.2 have forward secrecy and AEAD.
         let mut api_server_config = build()
-            .with_protocol_versions(&[&TLS13])?
-            .with_no_client_auth()
+            .with_protocol_versions(&[&TLS13, &TLS12])?
+            .with_client_cert_verifier(client_ca)
             .with_single_cert(chain.clone(), private_key_der(&key))?;
-        api_server_config.alpn_protocols = vec![ALPN_HTTP1.to_vec(), ALPN_HTTP2.to_vec()];
-        let verifier =
-            WebPkiServerVerifier::builder_with_provider(roots, crypto_provider()).build()?;
-        let mut peer_client_config =
-            ClientConfig::builder_with_details(crypto_provider(), Arc::new(FixedTime))
-                .with_protocol_versions(&[&TLS13])?
-                .dangerous()
-                .with_custom_certificate_verifier(Arc::new(PeerVerifier(verifier)))
-                .with_client_auth_cert(chain, private_key_der(&key))?;
-        peer_client_config.alpn_protocols = vec![ALPN_PEER.to_vec()];
-        peer_client_config.resumption = rustls::client::Resumption::disabled();
-        let leaves = Mutex::default();
-        let parts = (peer_server_config.into(), api_server_config, peer_client_config);
-        let (peer_server_config, api_server_config, peer_client_config) = parts;
+        api_server_config.alpn_protocols = vec![ALPN_HTTP2.to_vec(), ALPN_HTTP1.to_vec()];
+        if custom.client_ca.is_some() {
+            // A resumed session would not verify the certificate again.
+            api_server_config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+        }
+        let peer_client_config = peer_client_config(roots, chain, &key)?;
         Ok(Self {
             keys_version: version,
             secret,
-            custom_certificate,
+            custom,
+            authorities,
             key,
             names,
-            peer_server_config,
+            peer_server_config: peer_server_config.into(),
             api_server_config,
             peer_client_config,
             verifiers,
-            leaves,
+            leaves: Mutex::default(),
         })
     }
 
@@ -145,7 +152,11 @@ impl Tls {
 
     /// The operator-provided certificate for clients, if any.
     pub fn custom_certificate(&self) -> Option<&CustomCertificate> {
-        self.custom_certificate.as_ref()
+        self.custom.certificate.as_ref()
+    }
+
+    pub(super) fn client_ca(&self) -> Option<&ClientCa> {
+        self.custom.client_ca.as_ref()
     }
 
     /// For connections to other nodes.
@@ -157,21 +168,27 @@ impl Tls {
         self.peer_server_config.clone()
     }
 
-    /// The configuration for a client that sent this server name (SNI) and connected to the address
-    /// `local`. `now` is the time since 1970.
+    /// The configuration for a client that has connected to the address `local`. `now` is the time
+    /// since 1970.
     pub(super) fn api_server_config(
         &self,
-        server_name: Option<&str>,
+        hello: &ClientHello<'_>,
         local: IpAddr,
         now: Duration,
     ) -> Result<Arc<ServerConfig>, TlsError> {
-        let key = match &self.custom_certificate {
-            // Commands on the node's own host trust only the cluster CA.
-            Some(custom_certificate) if !local.is_loopback() => custom_certificate.key(),
-            _ => self.leaf(server_name.unwrap_or_default(), local, now)?,
+        // Our command line says if it trusts the cluster's authority (RFC 8446, section 4.2.4).
+        let is_ours = |name: &DistinguishedName| {
+            self.authorities.iter().any(|ours| ours.as_ref() == name.as_ref())
+        };
+        let trusts_cluster =
+            hello.certificate_authorities().is_some_and(|it| it.iter().any(is_ours));
+        let key = match self.custom_certificate() {
+            Some(custom_certificate) if !trusts_cluster => custom_certificate.key(),
+            _ => self.leaf(hello.server_name().unwrap_or_default(), local, now)?,
         };
         let mut config = self.api_server_config.clone();
         config.cert_resolver = Arc::new(SingleCertAndKey::from(key));
+        config.time_provider = Arc::new(FixedTime(now));
         Ok(Arc::new(config))
     }
 
@@ -209,7 +226,7 @@ impl Tls {
     /// The key that has signed the certificate of another node.
     pub(super) fn find_signer(&self, certificate: &CertificateDer<'_>) -> Option<KeyId> {
         let is_signer = |verifier: &Arc<dyn ClientCertVerifier>| {
-            verifier.verify_client_cert(certificate, &[], FixedTime::now()).is_ok()
+            verifier.verify_client_cert(certificate, &[], FixedTime::FOR_PEERS.now()).is_ok()
         };
         self.verifiers.iter().find(|(_, verifier)| is_signer(verifier)).map(|(id, _)| *id)
     }
@@ -218,6 +235,23 @@ impl Tls {
     pub fn trusts(&self, key: KeyId) -> bool {
         self.secret.keys().iter().map(CertificateAuthority::id).any(|id| id == key)
     }
+}
+
+fn peer_client_config(
+    roots: Arc<RootCertStore>,
+    chain: Vec<CertificateDer<'static>>,
+    key: &KeyPair,
+) -> Result<ClientConfig, TlsError> {
+    let verifier = WebPkiServerVerifier::builder_with_provider(roots, crypto_provider()).build()?;
+    let mut config =
+        ClientConfig::builder_with_details(crypto_provider(), Arc::new(FixedTime::FOR_PEERS))
+            .with_protocol_versions(&[&TLS13])?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(PeerVerifier(verifier)))
+            .with_client_auth_cert(chain, private_key_der(key))?;
+    config.alpn_protocols = vec![ALPN_PEER.to_vec()];
+    config.resumption = rustls::client::Resumption::disabled();
+    Ok(config)
 }
 
 fn private_key_der(key: &KeyPair) -> PrivateKeyDer<'static> {
@@ -265,20 +299,22 @@ impl ServerCertVerifier for PeerVerifier {
     }
 }
 
-/// A moment at which all certificates between nodes are valid, so that no clock matters.
+/// A clock that stands still, at this time since 1970.
 #[derive(Debug)]
-struct FixedTime;
+struct FixedTime(Duration);
 
 impl FixedTime {
-    fn now() -> UnixTime {
-        const YEAR: Duration = Duration::from_hours(24 * 365);
-        UnixTime::since_unix_epoch(YEAR * 60)
+    /// All certificates between nodes are valid at this moment, so that no clock matters.
+    const FOR_PEERS: Self = Self(Duration::from_hours(24 * 365 * 60));
+
+    fn now(&self) -> UnixTime {
+        UnixTime::since_unix_epoch(self.0)
     }
 }
 
 impl TimeProvider for FixedTime {
     fn current_time(&self) -> Option<UnixTime> {
-        Some(Self::now())
+        Some(self.now())
     }
 }
 

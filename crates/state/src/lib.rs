@@ -38,7 +38,9 @@ pub use self::leases::Lease;
 pub use self::owner::Owner;
 pub use self::tokens::{TOKENS_MAX, Token};
 
-use bitacora_types::{Key, Position, Value};
+use std::collections::BTreeMap;
+
+use bitacora_types::{Index, Key, KeyEntry, LeaseId, Position, Term, Value};
 
 use self::changes::ChangeHistory;
 use self::kv::ChangeSource;
@@ -56,6 +58,23 @@ impl State {
     /// The state before the first entry.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// The state of another store at `revision`, without a history. `entries` must be in ascending
+    /// order, not newer than `revision`, and have only leases from `ttls_ms`.
+    pub fn import(
+        revision: Index,
+        entries: Vec<(Key, KeyEntry)>,
+        ttls_ms: &BTreeMap<LeaseId, u64>,
+    ) -> Self {
+        let mut state = Self::new();
+        state.start_new_cluster(Position { term: Term::new(1), index: revision });
+        snapshot::insert_ascending(&mut state.current, entries.into_iter());
+        let source = ChangeSource { index: revision, wall_unix_ms: 0, owner: Owner::default() };
+        for (id, ttl_ms) in ttls_ms {
+            state.current.leases.grant(*id, Lease::new(source, *ttl_ms));
+        }
+        state
     }
 
     /// Applies one committed entry. `entry` is `None` if the entry has no command. See S1 and S2.

@@ -5,19 +5,25 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::command::Principal;
 
-/// The XXH3 hash of a token's name, so a token that replaces another one owns the same things.
-/// Only administrators choose names. The default owner stands for all clients without a token.
+/// The XXH3 hash of a principal's name, so a token that replaces another one owns the same
+/// things. Only administrators choose names. The default owner stands for all other clients.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Owner(pub(crate) u64);
 
+impl Owner {
+    fn of(name: &str) -> Self {
+        Self(xxh3_64(name.as_bytes()))
+    }
+}
+
 impl From<&TokenName> for Owner {
     fn from(name: &TokenName) -> Self {
-        Self(xxh3_64(name.as_str().as_bytes()))
+        Self::of(name.as_str())
     }
 }
 
 impl From<Option<&Principal>> for Owner {
     fn from(principal: Option<&Principal>) -> Self {
-        principal.map(|principal| Self::from(&principal.name)).unwrap_or_default()
+        principal.map(|principal| Self::of(principal.name.as_str())).unwrap_or_default()
     }
 }

@@ -21,6 +21,7 @@ use bitacora_types::{
 };
 use bytes::{Bytes, BytesMut};
 
+pub(crate) use self::decode::insert_ascending;
 pub use self::decode::{JoinFn, decode, decode_with_join};
 
 use super::changes::KeyChange;

@@ -8,6 +8,7 @@
 //! - TN3 A command changes nothing if its token was removed or lacks a right for it.
 //! - TN4 A token attaches keys to a lease, renews it or revokes it only if it may write all its
 //!   keys. A lease without keys belongs to its owner.
+//! - A client certificate allows everything except administration, as in etcd.
 
 use std::sync::Arc;
 
@@ -76,8 +77,9 @@ impl Tokens {
     pub(super) fn create(&mut self, created: Index, new: NewToken) -> TokenOutcome {
         let encoded = encode_token(&new);
         let NewToken { id, name, hash, rights, expires_unix_ms } = new;
-        let is_admin = id == TokenId::ADMIN || name == TokenName::admin();
-        if is_admin || self.by_id.contains_key(&id) || self.ids.contains_key(&name) {
+        let is_reserved =
+            [TokenId::ADMIN, TokenId::CERTIFICATE].contains(&id) || name == TokenName::admin();
+        if is_reserved || self.by_id.contains_key(&id) || self.ids.contains_key(&name) {
             return TokenOutcome::Exists;
         }
         if self.by_id.len() >= TOKENS_MAX {
@@ -125,6 +127,11 @@ impl StateView {
     pub fn denial_reason(&self, token: TokenId, command: &Command) -> Option<Denied> {
         if token == TokenId::ADMIN {
             return None;
+        }
+        if token == TokenId::CERTIFICATE {
+            let needs_admin =
+                matches!(command.without_write_id(), Command::Upgrade { .. } | Command::Token(_));
+            return needs_admin.then_some(Denied::NotAdmin);
         }
         let Some(token) = self.token(token) else { return Some(Denied::ExpiredOrRevoked) };
         if token.rights.admin {

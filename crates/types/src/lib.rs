@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::key::Key;
-pub use self::token::{PREFIXES_MAX, Prefix, Right, Rights, TokenId, TokenName};
+pub use self::token::{PREFIXES_MAX, Prefix, PrincipalName, Right, Rights, TokenId, TokenName};
 pub use self::value::{KeyEntry, KeyMetadata, Value};
 
 /// Maximum length of a key in bytes.
@@ -102,6 +102,7 @@ pub mod __private {
 }
 
 json_string!(NodeName, {"type": "string", "maxLength": NODE_NAME_MAX_BYTES});
+json_string!(PrincipalName, {"type": "string", "maxLength": PrincipalName::MAX_BYTES});
 json_string!(TokenName, {"type": "string", "maxLength": NODE_NAME_MAX_BYTES});
 
 /// Why a value was refused. The text says what is allowed.
@@ -409,6 +410,12 @@ impl NodeUrl {
     pub fn is_loopback(&self) -> bool {
         let host = self.host();
         host == "localhost" || host.parse::<Ipv4Addr>().is_ok_and(|ip| ip.is_loopback())
+    }
+
+    /// Whether its host is a name that DNS resolves.
+    pub fn has_host_name(&self) -> bool {
+        let host = self.host();
+        host != "localhost" && host.parse::<IpAddr>().is_err()
     }
 }
 

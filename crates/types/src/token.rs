@@ -1,8 +1,10 @@
-//! The types of a token: [`TokenId`], [`TokenName`] and [`Rights`].
+//! The types of a token: [`TokenId`], [`TokenName`] and [`Rights`]. Also [`PrincipalName`].
 
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
+
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 
 use super::{KEY_MAX_BYTES, ValidationError, is_valid_name, names};
 
@@ -16,6 +18,9 @@ pub struct TokenId(u64);
 impl TokenId {
     /// The id of the admin token, which is derived from the cluster secret. It is never replicated.
     pub const ADMIN: Self = Self(0);
+
+    /// Stands for every client certificate. No token has it.
+    pub const CERTIFICATE: Self = Self(u64::MAX);
 
     /// Wraps the number.
     pub const fn new(number: u64) -> Self {
@@ -64,6 +69,56 @@ impl FromStr for TokenName {
 }
 
 impl fmt::Display for TokenName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// Who has sent a request: the name of its token, or `cert:` and the common name of its client
+/// certificate. No token name has a colon. At most 255 printable ASCII characters.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct PrincipalName(Arc<str>);
+
+impl PrincipalName {
+    /// Maximum length.
+    pub const MAX_BYTES: usize = 255;
+    const CERTIFICATE_PREFIX: &str = "cert:";
+
+    /// Percent-encodes spaces and what is not ASCII, and truncates the result.
+    pub fn for_certificate(common_name: &[u8]) -> Self {
+        const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
+        let encoded = percent_encode(common_name, ENCODED);
+        let mut name = format!("{}{encoded}", Self::CERTIFICATE_PREFIX);
+        name.truncate(Self::MAX_BYTES);
+        Self(name.into())
+    }
+
+    /// The name as text.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl From<TokenName> for PrincipalName {
+    fn from(name: TokenName) -> Self {
+        Self(name.0)
+    }
+}
+
+impl FromStr for PrincipalName {
+    type Err = ValidationError;
+
+    fn from_str(text: &str) -> Result<Self, ValidationError> {
+        let is_printable =
+            text.len() <= Self::MAX_BYTES && text.bytes().all(|it| it.is_ascii_graphic());
+        if is_printable && text.starts_with(Self::CERTIFICATE_PREFIX) {
+            return Ok(Self(text.into()));
+        }
+        text.parse::<TokenName>().map(Self::from)
+    }
+}
+
+impl fmt::Display for PrincipalName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
@@ -135,6 +190,17 @@ mod tests {
             rights(1, KEY_MAX_BYTES + 1),
             Err(ValidationError::KeyTooLong(KEY_MAX_BYTES + 1))
         );
+    }
+
+    #[test]
+    fn every_common_name_gives_a_valid_principal_that_no_token_has() {
+        let name = |common_name: &str| PrincipalName::for_certificate(common_name.as_bytes());
+        assert_eq!(name("system:api server\n").as_str(), "cert:system:api%20server%0A");
+        for common_name in ["", "admin", "100%", &"ñ".repeat(300)] {
+            let name = name(common_name);
+            assert_eq!(name.as_str().parse(), Ok(name.clone()));
+            assert!(name.as_str().parse::<TokenName>().is_err());
+        }
     }
 
     #[test]

@@ -156,7 +156,12 @@ impl Call {
         &self,
         read: impl Fn() -> Result<T, StoreError>,
     ) -> Result<Served<T>, ApiError> {
-        let request = forward::Request {
+        read::read_or_forward(&self.app, &self.to_forward(true), &self.access, read).await
+    }
+
+    /// This call as a request for the leader.
+    pub(super) fn to_forward(&self, is_idempotent: bool) -> forward::Request<'_> {
+        forward::Request {
             method: &http::Method::POST,
             uri: &self.uri,
             headers: &self.headers,
@@ -164,11 +169,10 @@ impl Call {
             trace: self.trace,
             deadline: self.deadline,
             may_forward: true,
-            is_idempotent: true,
+            is_idempotent,
             is_lock_wait: false,
             budget: self.budget.clone(),
-        };
-        read::read_or_forward(&self.app, &request, &self.access, read).await
+        }
     }
 
     /// Performs a write. Returns its result, and the headers for its response.

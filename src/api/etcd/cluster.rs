@@ -1,4 +1,4 @@
-//! The Cluster, Maintenance and Auth services, and `GET /version` and `GET /health`.
+//! The Maintenance and Auth services, and `GET /version` and `GET /health`.
 
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
@@ -21,8 +21,7 @@ use super::proto::health_check_response::ServingStatus;
 use super::proto::{
     AlarmMember, AlarmRequest, AlarmResponse, AuthStatusResponse, AuthenticateRequest,
     AuthenticateResponse, Empty, HashKvRequest, HashKvResponse, HeaderResponse, HealthCheckRequest,
-    HealthCheckResponse, Member, MemberListRequest, MemberListResponse, ResponseHeader,
-    StatusResponse,
+    HealthCheckResponse, StatusResponse,
 };
 use super::reply::Reply;
 use super::status::Status;
@@ -51,28 +50,6 @@ pub(crate) struct EtcdVersion {
 pub(crate) struct EtcdHealth<'a> {
     health: &'static str,
     reason: &'a str,
-}
-
-pub(super) async fn members(
-    call: Call,
-    request: MemberListRequest,
-) -> Result<Reply<MemberListResponse>, Status> {
-    if request.linearizable {
-        call.read_barrier().await?;
-    }
-    let app = &call.app;
-    let members = app.store.status().members;
-    let members = members.iter().map(|member| Member {
-        id: member.node.get(),
-        name: member.name.as_str().to_owned(),
-        peer_ur_ls: vec![member.url.to_string()],
-        client_ur_ls: vec![app.auth.client_url(&member.client_url)],
-        is_learner: !member.is_voter,
-    });
-    let members = members.collect();
-    // Only this response has no revision.
-    let header = Some(ResponseHeader { revision: 0, ..call.header() });
-    Ok(Reply::new(MemberListResponse { header, members }))
 }
 
 pub(super) async fn status(call: Call, _: Empty) -> Result<Reply<StatusResponse>, Status> {

@@ -52,6 +52,12 @@ errors! {
     LEASE_EXISTS = FailedPrecondition "etcdserver: lease already exists";
     /// This node needs no token.
     AUTH_NOT_ENABLED = FailedPrecondition "etcdserver: authentication is not enabled";
+    /// No member has this id.
+    MEMBER_NOT_FOUND = NotFound "etcdserver: member not found";
+    /// Only the leader serves this call.
+    NOT_LEADER = FailedPrecondition "etcdserver: not leader";
+    /// The new leader is not a voter.
+    BAD_TRANSFEREE = FailedPrecondition "etcdserver: bad leader transferee";
     /// No leader is known.
     NO_LEADER = Unavailable "etcdserver: no leader";
     /// The outcome of a write is not known.

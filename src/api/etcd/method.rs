@@ -95,6 +95,12 @@ methods! {
         "etcdserverpb.Lease/LeaseLeases" "lease/leases";
     MemberList      Read   Small Authenticated Critical
         "etcdserverpb.Cluster/MemberList" "cluster/member/list";
+    MemberRemove    Write  Small Admin         Critical
+        "etcdserverpb.Cluster/MemberRemove" "cluster/member/remove";
+    MoveLeader      Write  Small Admin         Critical
+        "etcdserverpb.Maintenance/MoveLeader" "maintenance/transfer-leadership";
+    Snapshot        Stream Small ReadAllKeys   LongLived
+        "etcdserverpb.Maintenance/Snapshot" "maintenance/snapshot";
     HealthCheck     Read   Small Public        Critical
         "grpc.health.v1.Health/Check" "health";
     Alarm           Read   Small Authenticated Critical
@@ -128,11 +134,9 @@ methods! {
 }
 
 /// Words in the names of unsupported methods, and what to use instead.
-const ALTERNATIVES: [(&str, &str); 4] = [
+const ALTERNATIVES: [(&str, &str); 2] = [
     ("auth/", "`bitacora token` manages who may do what"),
     ("member", "`bitacora cluster` changes the members"),
-    ("snapshot", "`bitacora backup` saves all data"),
-    ("leader", "`bitacora cluster transfer` changes the leader"),
 ];
 
 impl Method {

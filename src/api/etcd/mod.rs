@@ -1,7 +1,7 @@
 //! etcd's v3 API, as gRPC and as JSON.
 //!
 //! `dispatch` decodes a request, calls the handler of its method, and encodes the reply or the
-//! status. The handlers are grouped by service; `cluster` also has Maintenance and Auth.
+//! status. The handlers are grouped by service; `cluster` has most of Maintenance, and Auth.
 
 mod budget;
 mod call;
@@ -15,11 +15,13 @@ mod large_message;
 mod large_range;
 mod leases;
 mod locks;
+mod members;
 mod method;
 pub mod proto;
 mod reply;
 mod scan;
 mod schemas;
+mod snapshot;
 mod status;
 mod translate;
 mod watch;
@@ -101,7 +103,10 @@ async fn dispatch(app: App, method: Method, request: Request) -> Result<Response
         Method::LeaseKeepAliveBatch => rpc.serve(leases::keep_alive_batch).await,
         Method::LeaseTimeToLive => rpc.serve(leases::time_to_live).await,
         Method::LeaseLeases => rpc.serve(leases::list).await,
-        Method::MemberList => rpc.serve(cluster::members).await,
+        Method::MemberList => rpc.serve(members::list).await,
+        Method::MemberRemove => rpc.serve(members::remove).await,
+        Method::MoveLeader => rpc.serve(members::move_leader).await,
+        Method::Snapshot => rpc.serve(snapshot::snapshot).await,
         Method::HealthCheck => rpc.serve(cluster::check_health).await,
         Method::Alarm => rpc.serve(cluster::alarm).await,
         Method::Status => rpc.serve(cluster::status).await,

@@ -90,13 +90,19 @@ fn forwarded_header<'a>(request: &'a Request, name: &HeaderName) -> Option<&'a s
     request.headers().get(name)?.to_str().ok()
 }
 
+/// The tenant for which another node forwards a request.
+pub(super) fn forwarded_tenant(request: &Request) -> Option<Tenant> {
+    forwarded_header(request, &FORWARDED_FOR).and_then(Tenant::parse_client)
+}
+
 fn tenant(access: &Access, request: &Request) -> Tenant {
-    let forwarded = || forwarded_header(request, &FORWARDED_FOR).and_then(Tenant::parse_client);
+    let forwarded = || forwarded_tenant(request);
     let address = request.extensions().get().map(|client: &Client| client.address);
     match access {
         Access::Anonymous => Tenant::Anonymous,
         Access::Admin(_) => Tenant::Token(TokenName::admin()),
         Access::Token(_, token) => Tenant::Token(token.name.clone()),
+        Access::Certificate(name) => Tenant::Certificate(name.clone()),
         Access::Node(_) => forwarded().unwrap_or(Tenant::Node),
         Access::AuthDisabled => {
             forwarded().unwrap_or_else(|| address.unwrap_or(IpAddr::from([127, 0, 0, 1])).into())

@@ -5,12 +5,15 @@
 //! - AD1 With a cluster secret, a request without a token reaches only public endpoints,
 //!   unless the option `insecure` lets all clients in.
 //! - A request without a valid certificate never passes for one that a node has forwarded.
-//! - AD3 A node vouches for the clients that need no token there. It forwards all tokens, except
-//!   with fault injection requests to another node.
+//! - AD3 A node vouches for the clients that need no token there, and for client certificates. It
+//!   forwards all tokens, except with fault injection requests to another node.
 
 use axum::extract::Request;
 use axum::http::header;
+use bitacora_admission::Tenant;
+use bitacora_types::PrincipalName;
 
+use super::admit::forwarded_tenant;
 use crate::api::App;
 use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::auth::audit;
@@ -38,6 +41,9 @@ pub(super) async fn authenticate(
         require_private_connection(request).and_then(|()| parse_authorization(request.headers()));
     let access = match credentials {
         Ok(None) if app.auth.may_act_as_node(request.extensions()) => Ok(peer_access(request)),
+        Ok(None) if request.extensions().get::<PrincipalName>().is_some() => {
+            Ok(request.extensions().get().cloned().map_or(Access::Anonymous, Access::Certificate))
+        }
         credentials => resolve_access(app, permission, credentials).await,
     };
     let access = match access {
@@ -47,22 +53,23 @@ pub(super) async fn authenticate(
         }
         access => access,
     };
-    let access = access.and_then(|access| access.check(permission).map(|()| access));
-    if let Err(refused) = &access {
-        app.caches.audit.log_refusal(request.method(), route, refused.detail());
+    let principal = |access: &Access| access.principal().map(|it| it.name);
+    let refusal = access.as_ref().map_err(Clone::clone).and_then(|it| it.check(permission));
+    if let Err(refused) = refusal {
+        let name = access.as_ref().ok().and_then(principal);
+        let name = name.as_ref().map(PrincipalName::as_str);
+        app.caches.audit.log_refusal(request.method(), route, name, refused.detail());
+        return Err(refused.with_outcome(WriteOutcome::NotApplied));
     }
-    let access = access.map_err(|error| error.with_outcome(WriteOutcome::NotApplied))?;
+    let access = access?;
     // The forwarding node has already logged this.
     if permission == Permission::Admin
         && !request.method().is_safe()
         && !request.headers().contains_key(FORWARDED_BY)
     {
-        let principal = access.principal();
-        audit::log_admin_request(
-            request.method(),
-            route,
-            principal.as_ref().map_or("", |principal| principal.name.as_str()),
-        );
+        let name = principal(&access);
+        let name = name.as_ref().map_or("", PrincipalName::as_str);
+        audit::log_admin_request(request.method(), route, name);
     }
     request.extensions_mut().insert(access);
     Ok(())
@@ -85,8 +92,11 @@ pub(super) fn require_private_connection(request: &Request) -> Result<(), ApiErr
 
 /// The access of a node that forwards the request of a client without a token (AD3).
 fn peer_access(request: &Request) -> Access {
-    match request.extensions().get() {
-        Some(ConnectionTrust::Node(key)) => Access::Node(*key),
+    match (request.extensions().get(), forwarded_tenant(request)) {
+        (Some(ConnectionTrust::Node(_)), Some(Tenant::Certificate(name))) => {
+            Access::Certificate(name)
+        }
+        (Some(ConnectionTrust::Node(key)), _) => Access::Node(*key),
         _ => Access::Anonymous,
     }
 }
@@ -107,6 +117,7 @@ pub(super) fn authenticate_during_bootstrap(
     match parse_authorization(request.headers())? {
         // Other nodes must learn that this one is not ready, and not that they need a token.
         None if policy.may_act_as_node(request.extensions()) => Ok(()),
+        None if request.extensions().get::<PrincipalName>().is_some() => Ok(()),
         None => Access::Anonymous.check(permission),
         Some(text) if find_admin_key(policy, &text).is_some() => Ok(()),
         Some(_) => Err(StoreError::NoLeader.into()),

@@ -35,6 +35,8 @@ pub struct BootstrapState {
     pub inbox: Inbox,
     /// What the node waits for, in words.
     pub progress: watch::Receiver<String>,
+    /// Whether the node waits only for initial members that do not run.
+    pub waits_for_absent_members: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Name, process and start time of this node.
     pub node_info: NodeInfo,
     /// Metrics.
@@ -53,6 +55,7 @@ pub fn router(state: BootstrapState) -> Router {
     Router::new()
         .route("/", get(root))
         .route("/livez", get(health::livez))
+        .route("/readyz", get(readyz))
         .route("/heartbeat", get(heartbeat))
         .route("/metrics", get(metrics))
         .route(Rpc::Control.path(), post(bootstrap))
@@ -68,6 +71,16 @@ async fn root(State(state): State<BootstrapState>, request: Request) -> Response
     let page = authenticate_during_bootstrap(&state.auth, Permission::Public, &request).ok();
     let page = page.and_then(|()| web_ui::serve_if_browser(request.headers()));
     page.unwrap_or_else(|| not_ready_error(&state, &request).into_response())
+}
+
+/// Kubernetes replaces the next pod only when this one is ready. So `bootstrap=true` lets a rollout
+/// repair the other initial members, without which this node would never be ready.
+async fn readyz(State(state): State<BootstrapState>, request: Request) -> Response {
+    let is_wanted = request.uri().query().is_some_and(|it| it == "bootstrap=true");
+    if is_wanted && (state.waits_for_absent_members)() {
+        return "waiting for initial members that do not run\n".into_response();
+    }
+    not_ready(State(state), request).await
 }
 
 async fn metrics(

@@ -32,10 +32,11 @@ use bitacora_admission::{Admission, Exhausted, Permit, Tenant};
 use bitacora_config::LimitsConfig;
 use bitacora_os::clock::Clock;
 use bitacora_os::lock;
+use bitacora_security::client_certificate::ClientCertificate;
 use bitacora_security::keyring::Keyring;
 use bitacora_tasks::{OnError, StopToken, Tasks};
 use bitacora_telemetry::Metrics;
-use bitacora_types::whole_ms;
+use bitacora_types::{PrincipalName, whole_ms};
 use bytes::Bytes;
 use futures_util::future::{FutureExt, ready};
 use http_body_util::BodyExt;
@@ -52,6 +53,7 @@ use super::admit::Client;
 use super::routes::{Routes, is_peer_message, overloaded_response};
 use super::threads::Threads;
 use super::timeouts::{CHECKS_PER_TIMEOUT, ConnectionProgress, Socket};
+use crate::api::common::auth::audit::AuditLog;
 use crate::api::common::auth::policy::{AuthPolicy, ConnectionTrust};
 use crate::api::common::names::FORWARDED_BY;
 use crate::api::common::on_drop::OnDrop;
@@ -101,6 +103,7 @@ pub struct Server {
     admission: Admission,
     /// Whether clients need a token.
     requires_auth: bool,
+    audit: Arc<AuditLog>,
 }
 
 /// The state of an open connection.
@@ -118,6 +121,8 @@ pub(super) struct Connection {
     pub(super) progress: Arc<ConnectionProgress>,
     pub(super) close: Notify,
     trust: OnceLock<ConnectionTrust>,
+    /// The client's certificate, and its name. Each request has the name in its extensions.
+    certificate: OnceLock<(ClientCertificate, PrincipalName)>,
 }
 
 impl Server {
@@ -145,6 +150,7 @@ impl Server {
             handshakes: Arc::new(Semaphore::new(1)),
             admission,
             requires_auth: false,
+            audit: Arc::default(),
         }
     }
 
@@ -227,6 +233,7 @@ impl Server {
             progress: Arc::default(),
             close: Notify::new(),
             trust: OnceLock::new(),
+            certificate: OnceLock::new(),
         });
         lock(&self.open).insert(id, connection.clone());
         let held = (permits, self.metrics.api.http_connections.increment_scoped());
@@ -292,6 +299,9 @@ impl Server {
         }
         if let Some(trust) = trust {
             request.extensions_mut().insert(trust);
+        }
+        if let Some((_, name)) = state.certificate.get() {
+            request.extensions_mut().insert(name.clone());
         }
         request.extensions_mut().insert(state.client.clone());
         let pending = match refused {

@@ -16,6 +16,8 @@ pub struct Security {
     /// The public names of the keys in the file of the cluster secret. The first one is the key
     /// that the node presents; it trusts all. Empty: it has no secret.
     pub keys: Vec<String>,
+    /// The key that the node presented before the last swap, if it has run since then.
+    pub retired_key: Option<String>,
 }
 
 /// The reported settings of each node, with its name.
@@ -105,29 +107,43 @@ pub(super) fn unfinished_secret_rotation(input: &DiagnosisInput<'_>) -> Option<F
         "the cluster secret is being changed: {}",
         reported_security(input).map(describe).collect::<Vec<_>>().join("; ")
     );
-    let missing_keys = || {
-        let knows_all = |security: &Security| {
-            reported_security(input)
-                .flat_map(|(_, other)| &other.keys)
-                .all(|key| security.keys.contains(key))
-        };
-        reported_security(input).filter(move |(_, security)| !knows_all(security))
-    };
-    let same_active_key =
-        reported_security(input).all(|(_, security)| security.keys.first() == one.keys.first());
-    let next = if missing_keys().next().is_some() {
-        format!(
-            "copy the file to {}: all nodes must have it before the next step",
-            names(missing_keys())
-        )
-    } else if same_active_key {
-        "`bitacora secret swap`, or `bitacora secret drop` if you have done that; then copy the \
-         file to all nodes"
-            .to_owned()
-    } else {
-        "copy the file to the nodes that still present the old key".to_owned()
-    };
-    Some(Severity::Note.finding("secret_changes", what, next))
+    Some(Severity::Note.finding("secret_changes", what, next_rotation_step(input, one)))
+}
+
+/// `one` is a node with the most keys.
+fn next_rotation_step(input: &DiagnosisInput<'_>, one: &Security) -> String {
+    let nodes = || reported_security(input);
+    let those =
+        |is_named: &dyn Fn(&Security) -> bool| names(nodes().filter(|(_, it)| is_named(it)));
+    // A node with one key may lack the new one, or may have dropped the old one already.
+    let is_retired = |key: &&String| nodes().any(|(_, it)| it.retired_key.as_ref() == Some(key));
+    let old = one.keys.iter().find(is_retired);
+    let knows_all =
+        |it: &Security| nodes().flat_map(|(_, other)| &other.keys).all(|key| it.keys.contains(key));
+    let lacking = those(&|it| !knows_all(it));
+    let presenting_old = those(&|it| old.is_some() && it.keys.first() == old);
+    let present_the_same = nodes().all(|(_, it)| it.keys.first() == one.keys.first());
+    match old {
+        Some(_) if !presenting_old.is_empty() => {
+            format!("copy the file to {presenting_old}, which still present the old key")
+        }
+        Some(_) if lacking.is_empty() => {
+            "`bitacora secret drop`; then copy the file to all nodes".to_owned()
+        }
+        Some(old) => {
+            let trusting = those(&|it| it.keys.contains(old));
+            format!("copy the file to {trusting}, which still trust the old key")
+        }
+        None if !lacking.is_empty() => {
+            format!("copy the file to {lacking}: all nodes must have it before the next step")
+        }
+        None if present_the_same => {
+            "`bitacora secret swap`, or `bitacora secret drop` if you have \
+             done that; then copy the file to all nodes"
+                .to_owned()
+        }
+        None => "copy the file to the nodes that still present the old key".to_owned(),
+    }
 }
 
 #[cfg(test)]
@@ -148,11 +164,13 @@ mod tests {
         let member = |((insecure, keys), id): ((&str, &[&str]), u64)| {
             let name = format!("n{id}");
             let url: bitacora_types::NodeUrl = format!("http://{name}:5000").parse().unwrap();
+            // In these tests, no node has restarted since it presented the old key.
+            let retired_key = (keys.first() == Some(&"new")).then(|| "old".to_owned());
             let keys = keys.iter().map(|key| (*key).to_owned()).collect();
             let report = Report {
                 node: name.clone(),
                 cluster_id: Some("c".to_owned()),
-                security: Some(Security { insecure: insecure.to_owned(), keys }),
+                security: Some(Security { insecure: insecure.to_owned(), keys, retired_key }),
                 ..Report::default()
             };
             let (node, name) = (RaftId::new(id), name.parse().unwrap());
@@ -192,8 +210,9 @@ mod tests {
         assert_advice([old, first, &[]], "no cluster secret, but others have one: n3");
         assert_advice([first, old, old], "copy the file to n2, n3");
         assert_advice([first; 3], "`bitacora secret swap`, or");
-        assert_advice([second, first, first], "that still present the old key");
-        assert_advice([new, second, second], "copy the file to n1");
+        assert_advice([second, first, first], "to n2, n3, which still present the old key");
+        assert_advice([second; 3], ". `bitacora secret drop`;");
+        assert_advice([new, second, second], "to n2, n3, which still trust the old key");
     }
 
     #[test]

@@ -179,7 +179,7 @@ pub struct VerifiedBackup {
     /// Its header.
     pub header: BackupHeader,
     /// Its state.
-    pub(crate) state: State,
+    pub state: State,
     /// Its length in bytes.
     pub bytes: u64,
 }

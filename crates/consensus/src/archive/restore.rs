@@ -15,9 +15,9 @@ use std::path::Path;
 
 use bitacora_os::Os;
 use bitacora_peer::envelope::NodeIdentity;
+use bitacora_state::State;
 use bitacora_types::{ClusterId, Index, NodeName, NodeUrl, Position, RaftId, Term};
 
-use super::backup::{BackupHeader, VerifiedBackup};
 use crate::identity::{self, Identity, InitialMember};
 use crate::raft::error::StartError;
 use crate::raft::{FirstNode, MemberNode, write_initial_files};
@@ -40,18 +40,22 @@ const CLOCK_SKEW_MAX_MS: u64 = 60_000;
 )]
 pub struct WrongClock(&'static str);
 
-/// The index after which the new cluster continues (RS2).
+/// The index after which the new cluster continues (RS2), for a backup that ends at `last`.
 ///
 /// # Errors
 /// The clock is before the backup, or too far in the future.
-pub fn restored_index(header: &BackupHeader, now_unix_ms: u64) -> Result<Index, WrongClock> {
-    let created = header.created_unix_ms.max(EPOCH_UNIX_MS);
+pub fn restored_index(
+    last: Index,
+    created_unix_ms: u64,
+    now_unix_ms: u64,
+) -> Result<Index, WrongClock> {
+    let created = created_unix_ms.max(EPOCH_UNIX_MS);
     if now_unix_ms.saturating_add(CLOCK_SKEW_MAX_MS) < created {
         return Err(WrongClock("behind the time of the backup"));
     }
     let [age_ms, clock_ms] = [created, EPOCH_UNIX_MS].map(|it| now_unix_ms.saturating_sub(it));
     // The backup is ahead of the clock if it descends from a restore with a fast clock.
-    let continued = header.index.saturating_add(age_ms.saturating_mul(1000));
+    let continued = last.get().saturating_add(age_ms.saturating_mul(1000));
     let index = continued.max(clock_ms.saturating_mul(1000)).saturating_add(1);
     if index < INDEX_LIMIT { Ok(Index::new(index)) } else { Err(WrongClock("decades ahead")) }
 }
@@ -75,11 +79,7 @@ pub struct RestoreTarget<'a> {
 ///
 /// # Errors
 /// Returns an error if the log, the snapshot or the identity cannot be written.
-pub fn restore(
-    os: &Os,
-    contents: &VerifiedBackup,
-    target: &RestoreTarget<'_>,
-) -> Result<Identity, StartError> {
+pub fn restore(os: &Os, state: &State, target: &RestoreTarget<'_>) -> Result<Identity, StartError> {
     let identity = Identity {
         cluster: ClusterId::from_bytes(os.random.next_bytes16()),
         name: target.name.clone(),
@@ -99,8 +99,8 @@ pub fn restore(
         address: NodeIdentity { cluster: identity.cluster, node: FIRST_NODE_ID },
         member: MemberNode::new(target.name.clone(), target.url.clone()),
     };
-    let last = Position { term: Term::new(contents.header.term), index: target.index };
-    let mut state = contents.state.clone();
+    let term = state.current().applied().map_or(Term::new(1), |applied| applied.term);
+    let (last, mut state) = (Position { term, index: target.index }, state.clone());
     state.start_new_cluster(last);
     write_initial_files(os, node, last, &state.view())?;
     identity::save(&*os.disk, target.data_dir, &identity)?;
@@ -117,7 +117,7 @@ mod tests {
     use bitacora_state::snapshot;
     use bitacora_types::{Rights, TokenId};
 
-    use super::super::backup;
+    use super::super::backup::{self, VerifiedBackup};
     use super::*;
     use crate::identity::{SNAPSHOT_SUFFIX, SNAPSHOTS_DIR};
 
@@ -132,7 +132,7 @@ mod tests {
             url: "http://127.0.0.1:5000".parse().unwrap(),
             index: Index::new(1 << 40),
         };
-        restore(&os, contents, &target)
+        restore(&os, &contents.state, &target)
     }
 
     fn snapshots(disk: &MemDisk) -> usize {
@@ -149,13 +149,9 @@ mod tests {
     #[test]
     fn a_later_restore_continues_above_all_that_earlier_clusters_can_have_reached_rs2() {
         const HOUR_MS: u64 = 3_600_000;
-        let header = backup::read_and_verify(SAMPLE).unwrap().header;
         let at = |hours: u64| EPOCH_UNIX_MS + hours * HOUR_MS;
-        let restored = |index, made, now| {
-            let mut header = header.clone();
-            (header.index, header.created_unix_ms) = (index, at(made));
-            restored_index(&header, at(now)).map(Index::get)
-        };
+        let restored =
+            |index, made, now| restored_index(Index::new(index), at(made), at(now)).map(Index::get);
         let an_hour_later = |index: u64| index + HOUR_MS * 999;
         let first = restored(5000, 10, 11).unwrap();
         assert!(first > an_hour_later(5000));

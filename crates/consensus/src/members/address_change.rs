@@ -37,8 +37,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of addresses from other members that are asked in the next round. No cluster has
 /// more members.
 const GOSSIPED_URLS_MAX: usize = 64;
-const UNREACHABLE_HINT: &str = "other members do not find this node at its address; correct its \
-                                own entry in --peers, its --advertise, or the network";
+const UNREACHABLE_HINT: &str = "other members do not find this node at its address. DNS may cache \
+                                an old answer for a minute; if this lasts longer, correct its own \
+                                entry in --peers, its --advertise, or the network";
 
 /// Why the address that a member has reported is not used.
 enum AddressRejection {

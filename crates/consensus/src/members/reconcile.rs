@@ -80,6 +80,10 @@ impl Cluster {
     async fn reconcile_once(&self, reconciler: &mut Reconciler) {
         let status = self.inner.raft.status();
         let now = self.inner.raft.now();
+        // A follower calls the others only in an election, when DNS may be down too.
+        let others = status.members.iter().filter(|it| it.node != self.inner.identity.node);
+        let urls: Vec<_> = others.map(|member| member.url.clone()).collect();
+        self.inner.raft.context().transport.refresh_addresses(&urls);
         match status.role {
             Role::Leader => {
                 self.resume_joint_change().await;

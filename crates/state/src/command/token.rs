@@ -1,14 +1,14 @@
 //! Commands that create and remove tokens, and the token of a request.
 
-use bitacora_types::{Rights, TokenId, TokenName, names};
+use bitacora_types::{PrincipalName, Rights, TokenId, TokenName, names};
 
-/// The token of a client's request.
+/// The token or the certificate of a client's request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Principal {
-    /// Its id.
+    /// The id of the token, or [`TokenId::CERTIFICATE`].
     pub token: TokenId,
     /// Its name, for readers of the log. The token itself may no longer exist.
-    pub name: TokenName,
+    pub name: PrincipalName,
 }
 
 /// A change of the tokens.

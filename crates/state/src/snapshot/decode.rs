@@ -354,7 +354,10 @@ impl<R: Read> Decoder<R> {
 
 /// Keys in ascending order would leave each node of the map half full. So every second key waits
 /// until its node gets no others, and fills it.
-fn insert_ascending(view: &mut StateView, entries: impl Iterator<Item = (Key, KeyEntry)>) {
+pub(crate) fn insert_ascending(
+    view: &mut StateView,
+    entries: impl Iterator<Item = (Key, KeyEntry)>,
+) {
     let mut later = VecDeque::new();
     for (number, (key, entry)) in entries.enumerate() {
         let entry = with_digest(&key, entry);

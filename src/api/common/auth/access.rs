@@ -14,7 +14,7 @@ use bitacora_security::secret::KeyId;
 use bitacora_state::Owner;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_state::command::{Denied, Principal};
-use bitacora_types::{Key, Right, TokenId, TokenName};
+use bitacora_types::{Key, PrincipalName, Right, TokenId, TokenName};
 
 use crate::api::App;
 use crate::api::common::error::ApiError;
@@ -57,6 +57,8 @@ pub(crate) enum Access {
     Node(KeyId),
     /// A stored token.
     Token(TokenId, Arc<Token>),
+    /// A certificate from `client_ca`. Its connection is closed when it becomes invalid.
+    Certificate(PrincipalName),
 }
 
 impl Access {
@@ -74,6 +76,7 @@ impl Access {
             (Self::AuthDisabled | Self::Admin(_) | Self::Node(_), _)
             | (_, Permission::Public)
             | (Self::Token(..), Permission::Authenticated) => return Ok(()),
+            (Self::Certificate(_), _) if permission != Permission::Admin => return Ok(()),
             (Self::Anonymous, _) => return Err(token_needed_error("this request needs a token")),
             (_, Permission::ReadAllKeys) => return self.check_keys(Right::Read, &KeyRange::all()),
             (Self::Token(_, token), _) if token.rights.admin => return Ok(()),
@@ -96,7 +99,7 @@ impl Access {
     /// Whether the client has a right for these keys.
     pub(crate) fn check_keys(&self, right: Right, keys: &KeyRange) -> Result<(), ApiError> {
         match self {
-            Self::AuthDisabled | Self::Admin(_) | Self::Node(_) => Ok(()),
+            Self::AuthDisabled | Self::Admin(_) | Self::Node(_) | Self::Certificate(_) => Ok(()),
             Self::Anonymous => Err(token_needed_error("this request needs a token")),
             Self::Token(_, token) if keys.is_allowed(right, &token.rights) => Ok(()),
             Self::Token(..) => {
@@ -109,7 +112,7 @@ impl Access {
     /// the first check. A partitioned node cannot know, and fails.
     pub(crate) fn revalidate(&self, app: &App) -> Result<(), StoreError> {
         let is_valid = match self {
-            Self::AuthDisabled | Self::Anonymous => true,
+            Self::AuthDisabled | Self::Anonymous | Self::Certificate(_) => true,
             Self::Admin(key) | Self::Node(key) => app.auth.trusts_key(*key),
             Self::Token(id, _) => match app.store.staleness() {
                 Some(age) if age >= DATA_MAX_AGE => return Err(StoreError::Stale { age }),
@@ -156,11 +159,13 @@ impl Access {
 
     /// The principal to record in the log.
     pub(crate) fn principal(&self) -> Option<Principal> {
-        match self {
-            Self::AuthDisabled | Self::Anonymous | Self::Node(_) => None,
-            Self::Admin(_) => Some(Principal { token: TokenId::ADMIN, name: TokenName::admin() }),
-            Self::Token(id, token) => Some(Principal { token: *id, name: token.name.clone() }),
-        }
+        let (token, name) = match self {
+            Self::AuthDisabled | Self::Anonymous | Self::Node(_) => return None,
+            Self::Admin(_) => (TokenId::ADMIN, TokenName::admin().into()),
+            Self::Token(id, token) => (*id, token.name.clone().into()),
+            Self::Certificate(name) => (TokenId::CERTIFICATE, name.clone()),
+        };
+        Some(Principal { token, name })
     }
 }
 

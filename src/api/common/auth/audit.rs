@@ -1,6 +1,7 @@
 //! Audit logging of refused requests and admin requests. Events contain the token's name, never the
 //! token itself.
 
+use std::net::IpAddr;
 use std::sync::Mutex;
 
 use axum::http::Method;
@@ -17,18 +18,29 @@ const METHOD_MAX_CHARS: usize = 16;
 pub(crate) struct AuditLog(Mutex<Option<(Instant, u32)>>);
 
 impl AuditLog {
-    /// Logs a request that was refused because of its token.
-    pub(crate) fn log_refusal(&self, method: &Method, route: &str, why: &str) {
+    /// Logs a request that was refused because of its token or certificate. `token` is the name of
+    /// its principal, if it has one.
+    pub(crate) fn log_refusal(&self, method: &Method, route: &str, token: Option<&str>, why: &str) {
+        if self.admit_line() {
+            let method = format!("{:.METHOD_MAX_CHARS$}", method.as_str());
+            tracing::warn!(event = "refused", method, route, token, why, "a request was refused");
+        }
+    }
+
+    /// Logs a connection that was refused or closed because of its client certificate.
+    pub(crate) fn log_certificate_refusal(&self, address: IpAddr, token: Option<&str>, why: &str) {
+        if self.admit_line() {
+            tracing::warn!(event = "refused", %address, token, why, "a connection was refused");
+        }
+    }
+
+    fn admit_line(&self) -> bool {
         let now = Instant::now();
         let mut window = lock(&self.0);
         let is_current = |(since, _): &(Instant, u32)| (now - *since).as_secs() == 0;
         let (since, lines) = window.filter(is_current).unwrap_or((now, 0));
         *window = Some((since, lines.saturating_add(1)));
-        drop(window);
-        if lines < REFUSALS_PER_SECOND_MAX {
-            let method = format!("{:.METHOD_MAX_CHARS$}", method.as_str());
-            tracing::warn!(event = "refused", method, route, why, "a request was refused");
-        }
+        lines < REFUSALS_PER_SECOND_MAX
     }
 }
 

@@ -138,6 +138,7 @@ fn security(app: &App) -> Security {
     Security {
         insecure: app.config.security.insecure.as_str().to_owned(),
         keys: keys.iter().map(|key| key.id().to_string()).collect(),
+        retired_key: app.auth.keyring().and_then(Keyring::retired_key).map(|it| it.to_string()),
     }
 }
 

@@ -16,12 +16,11 @@ use crate::api::common::auth::access::Access;
 use crate::api::common::body;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
+use crate::api::common::membership::{self, ChangeMode};
 use crate::api::common::params::{self, Param, ParamKind, Params};
 use crate::api::common::plan::{self, PlanJson};
-use crate::api::common::route::RETRY_DELAY;
 use crate::store::{
-    ChangeError, ChangePlan, ErrorCode, InviteError, MembershipChange, StoreError, TransferError,
-    WriteOutcome,
+    ChangeError, ChangePlan, ErrorCode, InviteError, MembershipChange, StoreError, WriteOutcome,
 };
 
 /// Default `timeout=` of a change.
@@ -177,25 +176,8 @@ async fn perform_transfer(app: &App, request: Request) -> Result<Response, ApiEr
     if to.as_ref() == Some(&from) {
         return Ok(transfer_response(&from, &from, status.term.get()).into_response());
     }
-    match app.store.transfer_leadership(target, options.deadline).await {
-        Ok(next) => {
-            let status = app.store.status();
-            let next = status.member(next).map_or(&from, |member| &member.name);
-            Ok(transfer_response(&from, next, status.term.get()).into_response())
-        }
-        // Leadership has already moved to another node.
-        Err(TransferError::NotLeader) => Err(StoreError::NoLeader.into()),
-        Err(why @ TransferError::Timeout) => {
-            Err(ApiError::new(ErrorCode::Timeout, why.to_string())
-                .with_outcome(WriteOutcome::Unknown))
-        }
-        Err(
-            why @ (TransferError::NotAVoter(_)
-            | TransferError::NoEligibleVoter
-            | TransferError::InProgress
-            | TransferError::Reelected),
-        ) => Err(ApiError::new(ErrorCode::ChangeRefused, format!("{why}; {from} still leads"))),
-    }
+    let next = membership::transfer_leadership(app, target, options.deadline).await?;
+    Ok(transfer_response(&from, &next, app.store.status().term.get()).into_response())
 }
 
 fn transfer_response(from: &NodeName, to: &NodeName, term: u64) -> axum::Json<HandOver> {
@@ -217,45 +199,13 @@ async fn change(
 ) -> Result<Response, ApiError> {
     let (head, options, body) = read_request(app, request).await?;
     let change = build(&body)?;
-    let mut may_be_applied = false;
-    loop {
-        match route(app, &head, &body, options).await {
-            Ok(Served::Local(())) if may_be_applied => {}
-            Ok(Served::Local(())) => {
-                Access::from_extensions(app, &head.extensions).revalidate(app)?;
-            }
-            Ok(Served::Forwarded(response)) if response.status().is_success() => {
-                return Ok(response);
-            }
-            // This node has already proposed the change. Another node's response, such as "no
-            // leader" or "no such member", does not show whether the change was made.
-            _ if may_be_applied => return Err(ChangeError::Deposed.into()),
-            Ok(Served::Forwarded(response)) => return Ok(response),
-            Err(error) => return Err(error),
-        }
-        let done = if options.is_dry_run {
-            let plan = app.store.cluster().plan_change(&change, options.deadline).await;
-            plan.map(|plan| plan_response(&plan, options, None))
-        } else {
-            let changed = app
-                .store
-                .cluster()
-                .change_membership(&change, options.is_forced, options.deadline)
-                .await;
-            changed.map(|changed| plan_response(&changed.plan, options, Some(changed.index)))
-        };
-        let is_in_time = Instant::now() + RETRY_DELAY < options.deadline;
-        match done {
-            // This node may have transferred leadership because the change removes it. The next
-            // leader decides.
-            Err(error @ (ChangeError::NotLeader | ChangeError::Deposed)) if is_in_time => {
-                may_be_applied |= matches!(error, ChangeError::Deposed);
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-            Err(_) if may_be_applied => return Err(ChangeError::Deposed.into()),
-            done => return Ok(done?.into_response()),
-        }
-    }
+    let access = Access::from_extensions(app, &head.extensions);
+    let request = forward::Request::new(&head, body, options.deadline, options.may_forward);
+    let mode = ChangeMode { is_dry_run: options.is_dry_run, is_forced: options.is_forced };
+    Ok(match membership::change(app, (&request, &access), &change, mode).await? {
+        Served::Local((plan, index)) => plan_response(&plan, options, index).into_response(),
+        Served::Forwarded(response) => response,
+    })
 }
 
 /// Parses the query of a change and reads its body.
@@ -296,34 +246,6 @@ fn plan_response(
     done: Option<Index>,
 ) -> axum::Json<PlanJson> {
     axum::Json(plan::to_json(plan, options.is_dry_run, options.is_forced, done))
-}
-
-impl From<ChangeError> for ApiError {
-    fn from(error: ChangeError) -> Self {
-        let text = error.to_string();
-        match error {
-            ChangeError::NotLeader => StoreError::NoLeader.into(),
-            ChangeError::InProgress => Self::new(ErrorCode::ChangeInProgress, text)
-                .with_retry_after(Duration::from_secs(1)),
-            ChangeError::NoSuchMember(_) => Self::new(ErrorCode::NoSuchMember, text),
-            // Leadership may still move, but the members did not change.
-            ChangeError::TransferFailed(TransferError::Timeout) => {
-                Self::new(ErrorCode::Timeout, text).with_outcome(WriteOutcome::NotApplied)
-            }
-            ChangeError::TransferFailed(_) | ChangeError::OldRelease => {
-                Self::new(ErrorCode::ChangeRefused, text)
-            }
-            ChangeError::Refused(plan) => {
-                let may_be_forced = plan.is_allowed(true);
-                let hint = if may_be_forced { "; to do it anyway, add force=true" } else { "" };
-                Self::new(ErrorCode::ChangeRefused, format!("{text}{hint}"))
-                    .with_extensions(|it| it.plan = Some(plan::to_json(&plan, false, false, None)))
-            }
-            ChangeError::Unknown(_) | ChangeError::Deposed => {
-                Self::new(ErrorCode::Timeout, text).with_outcome(WriteOutcome::Unknown)
-            }
-        }
-    }
 }
 
 impl From<InviteError> for ApiError {

@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bitacora_security::token::TokenText;
 use bitacora_state::command::{Command, NewToken, Outcome, TokenChange, TokenOutcome};
-use bitacora_types::{Prefix, Rights, TokenId, TokenName, parse_duration};
+use bitacora_types::{Prefix, PrincipalName, Rights, TokenId, TokenName, parse_duration};
 use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -82,7 +82,7 @@ impl TokenPrefix {
 pub(crate) struct TokenJson {
     /// Null if the client needs no token.
     #[serialize_always]
-    name: Option<TokenName>,
+    name: Option<PrincipalName>,
     read: Option<Vec<TokenPrefix>>,
     write: Option<Vec<TokenPrefix>>,
     metrics: Option<bool>,
@@ -142,7 +142,7 @@ async fn create_on_leader(app: &App, request: Request) -> Result<Response, ApiEr
     match done.outcome {
         Outcome::Token(TokenOutcome::Applied) => {
             let (token, index) = (text.as_str().to_owned(), done.position.index.get());
-            let details = describe(&new.name, &new.rights, new.expires_unix_ms);
+            let details = describe(new.name.clone().into(), &new.rights, new.expires_unix_ms);
             Ok(receipt::json_response(to_json(&CreatedToken { details, token, index })))
         }
         Outcome::Token(TokenOutcome::TooMany) => refused(
@@ -186,11 +186,11 @@ fn build(app: &App, body: &Bytes) -> Result<(NewToken, TokenText), ApiError> {
     Ok((new, text))
 }
 
-fn describe(name: &TokenName, rights: &Rights, expires_unix_ms: u64) -> TokenJson {
+fn describe(name: PrincipalName, rights: &Rights, expires_unix_ms: u64) -> TokenJson {
     let prefixes =
         |prefixes: &[Prefix]| Some(prefixes.iter().map(TokenPrefix::from_prefix).collect());
     TokenJson {
-        name: Some(name.clone()),
+        name: Some(name),
         read: prefixes(&rights.read),
         write: prefixes(&rights.write),
         metrics: Some(rights.metrics),
@@ -203,7 +203,7 @@ fn describe(name: &TokenName, rights: &Rights, expires_unix_ms: u64) -> TokenJso
 fn to_token_json(token: &Token) -> TokenJson {
     TokenJson {
         created_index: Some(token.created.get()),
-        ..describe(&token.name, &token.rights, token.expires_unix_ms)
+        ..describe(token.name.clone().into(), &token.rights, token.expires_unix_ms)
     }
 }
 
@@ -221,7 +221,12 @@ pub(crate) async fn current_token(State(app): State<App>, head: Parts) -> Respon
     let admin = TokenJson { admin: true, ..TokenJson::default() };
     let document = match Access::from_extensions(&app, &head.extensions) {
         Access::Token(_, token) => to_token_json(&token),
-        Access::Admin(_) => TokenJson { name: Some(TokenName::admin()), ..admin },
+        Access::Admin(_) => TokenJson { name: Some(TokenName::admin().into()), ..admin },
+        Access::Certificate(name) => {
+            let all = || vec![Prefix::default()];
+            let rights = Rights { read: all(), write: all(), metrics: true, admin: false };
+            TokenJson { expires_ms: None, ..describe(name, &rights, 0) }
+        }
         Access::AuthDisabled | Access::Anonymous | Access::Node(_) => admin,
     };
     receipt::json_response(to_json(&document))

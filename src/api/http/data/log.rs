@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn an_entry_names_its_token_and_a_new_token_shows_no_hash() {
         let line = |change| {
-            let by = Some(Principal { token: TokenId::ADMIN, name: TokenName::admin() });
+            let by = Some(Principal { token: TokenId::ADMIN, name: TokenName::admin().into() });
             let (origin, command) = ("node1".parse().unwrap(), Command::Token(change));
             let proposal = Proposal { wall_unix_ms: 1, origin, principal: by, command };
             let position = Position { term: Term::new(1), index: Index::new(2) };

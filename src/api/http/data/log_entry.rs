@@ -7,7 +7,7 @@ use bitacora_state::command::txn::{
 use bitacora_state::command::{
     Command, Expiry, NewToken, Operation, Precondition, TokenChange, TokenRemovalReason,
 };
-use bitacora_types::{Key, LeaseId, NodeName, TokenName, Value};
+use bitacora_types::{Key, LeaseId, NodeName, PrincipalName, TokenName, Value};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_with::skip_serializing_none;
@@ -24,7 +24,7 @@ pub(crate) struct LogEntryJson {
     term: u64,
     time_ms: Option<u64>,
     node: Option<NodeName>,
-    token: Option<TokenName>,
+    token: Option<PrincipalName>,
     token_id: Option<String>,
     kind: LogEntryKind,
     #[serde(flatten)]

@@ -8,10 +8,11 @@ use std::sync::atomic::Ordering;
 
 use bitacora_admission::{Permit, Tenant};
 use bitacora_os::lock;
-use bitacora_security::accept;
-use bitacora_security::secret::KeyId;
+use bitacora_security::accept::{self, TlsIdentity};
+use bitacora_security::client_certificate::refusal_reason;
 use bitacora_tasks::OnError;
 use bitacora_telemetry::GaugeGuard;
+use bitacora_types::PrincipalName;
 use futures_util::future::poll_immediate;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
@@ -103,15 +104,11 @@ impl ConnectionGuard {
         let home = tasks.clone();
         let handshake = async move {
             stream.move_to_current_runtime()?;
-            let (mut socket, key) = self.await_handshake(stream).await?;
-            let _ = self
-                .connection
-                .trust
-                .set(key.map_or(ConnectionTrust::Private, ConnectionTrust::Node));
-            if key.is_some() {
-                self.connection.client.account.identify(&Tenant::Node);
-            }
-            let thread = threads.for_connection(self.id).filter(|_| key.is_none());
+            let handshake = self.await_handshake(stream).await;
+            let (mut socket, identity) = handshake.inspect_err(|it| self.audit_certificate(it))?;
+            let is_node = matches!(identity, TlsIdentity::Node(_));
+            self.record_identity(identity);
+            let thread = threads.for_connection(self.id).filter(|_| !is_node);
             let serve = async move {
                 socket.move_to_current_runtime()?;
                 let is_http2 = socket.negotiated_http2();
@@ -134,9 +131,45 @@ impl ConnectionGuard {
         Ok(())
     }
 
+    fn record_identity(&self, identity: TlsIdentity) {
+        let trust = match identity {
+            TlsIdentity::Node(key) => {
+                self.connection.client.account.identify(&Tenant::Node);
+                ConnectionTrust::Node(key)
+            }
+            TlsIdentity::Client(certificate) => {
+                let name = PrincipalName::for_certificate(&certificate.common_name());
+                let _ = self.connection.certificate.set((certificate, name));
+                ConnectionTrust::Private
+            }
+            TlsIdentity::Unknown => ConnectionTrust::Private,
+        };
+        let _ = self.connection.trust.set(trust);
+    }
+
+    /// Logs an error of the connection if the other side's certificate is its cause.
+    fn audit_certificate(&self, error: &io::Error) {
+        if let Some(why) = refusal_reason(error) {
+            let name = self.connection.certificate.get().map(|(_, name)| name.as_str());
+            self.server.audit.log_certificate_refusal(self.connection.client.address, name, &why);
+        }
+    }
+
+    /// A client presents a renewed certificate only in a new connection, so this one must end.
+    async fn certificate_invalid(&self) -> io::Error {
+        let (Some(keyring), Some((certificate, _))) =
+            (&self.server.keyring, self.connection.certificate.get())
+        else {
+            return std::future::pending().await;
+        };
+        let error = Box::pin(certificate.wait_until_invalid(keyring)).await;
+        self.audit_certificate(&error);
+        error
+    }
+
     /// Performs the handshake. If the connection must end, it does so at once only if it is late
     /// or evicted.
-    async fn await_handshake(&self, stream: TimeoutStream) -> io::Result<(Socket, Option<KeyId>)> {
+    async fn await_handshake(&self, stream: TimeoutStream) -> io::Result<(Socket, TlsIdentity)> {
         let mut handshake = pin!(self.tls_handshake(stream));
         let deadline = Instant::now() + self.server.limits.header_timeout;
         let mut must_close = false;
@@ -163,7 +196,7 @@ impl ConnectionGuard {
         result
     }
 
-    async fn tls_handshake(&self, stream: TimeoutStream) -> io::Result<(Socket, Option<KeyId>)> {
+    async fn tls_handshake(&self, stream: TimeoutStream) -> io::Result<(Socket, TlsIdentity)> {
         let Some(keyring) = &self.server.keyring else {
             return Err(io::ErrorKind::NotFound.into());
         };
@@ -177,11 +210,11 @@ impl ConnectionGuard {
         // Other handshakes progress before the next client's turn.
         tokio::task::yield_now().await;
         drop(permit);
-        let (stream, key) = match first_poll {
+        let (stream, identity) = match first_poll {
             Some(finished) => finished?,
             None => finishing.await?,
         };
-        Ok((Socket::Encrypted(Box::new(stream)), key))
+        Ok((Socket::Encrypted(Box::new(stream)), identity))
     }
 
     async fn serve(&self, socket: Socket, is_http2: bool) -> io::Result<()> {
@@ -192,9 +225,10 @@ impl ConnectionGuard {
             }
             server.serve(socket, connection).await.map_err(io::Error::other)
         };
-        // Both branches are cancel-safe: the connection ends.
+        // All branches are cancel-safe: the connection ends.
         tokio::select! {
             biased;
+            error = self.certificate_invalid() => Err(error),
             error = self.evicted() => Err(error),
             result = serve => result,
         }

@@ -11,6 +11,10 @@ use bitacora_types::{InstanceId, NodeName, NodeUrl};
 use crate::control::{BootstrapMode, ControlResponse};
 use crate::identity::MemberRecord;
 
+/// Continues a sentence, before the advice to correct an option.
+const DNS_CACHE_HINT: &str =
+    ". DNS may cache an old answer for a minute; only if this lasts longer,";
+
 impl From<&Bootstrap> for BootstrapMode {
     fn from(bootstrap: &Bootstrap) -> Self {
         match bootstrap {
@@ -123,6 +127,10 @@ pub(super) struct DiscoveryRound {
     pub(super) ready: Vec<ReadyPeer>,
     /// Nodes that are missing, each with the reason.
     pub(super) absent: Vec<String>,
+    /// Those of them that have not responded at all.
+    pub(super) silent: Vec<NodeUrl>,
+    /// Whether DNS may be why they are missing.
+    pub(super) uses_dns: bool,
     /// Nodes that respond but cannot take part, each with the reason and what to change.
     pub(super) misconfigured: Vec<String>,
     /// Addresses that lead to this node itself.
@@ -143,9 +151,13 @@ impl DiscoveryRound {
         response: Result<ControlResponse, PeerError>,
     ) {
         let url = &other.url;
+        self.uses_dns |= url.has_host_name();
         let response = match response {
             Ok(response) => response,
-            Err(error) => return self.absent.push(format!("{url} ({error})")),
+            Err(error) => {
+                self.silent.push(url.clone());
+                return self.absent.push(format!("{url} ({error})"));
+            }
         };
         let is_me = response.instance == Some(me.instance.get());
         // Another node may have this address now, maybe one of another cluster.
@@ -249,13 +261,19 @@ impl DiscoveryRound {
         }
     }
 
+    /// Whether no node has shown a sign of an existing cluster.
+    pub(super) const fn has_found_no_cluster(&self) -> bool {
+        self.initialized.is_empty() && self.foreign_cluster.is_none() && self.orphan.is_none()
+    }
+
     /// Why the cluster cannot be bootstrapped yet, and which option to correct. `None` if it can.
     pub(crate) fn blockers(&self, mode: &BootstrapMode) -> Option<String> {
         let absent = match self.absent.as_slice() {
             [] => None,
             absent => Some(format!(
-                "waiting for {}; start the nodes that do not run, or correct {}",
+                "waiting for {}; start the nodes that do not run{} correct {}",
                 absent.join(", "),
+                if self.uses_dns { DNS_CACHE_HINT } else { ", or" },
                 mode.option_name()
             )),
         };

@@ -32,6 +32,11 @@ use crate::identity::{self, Identity, IdentityError, InitialMember, MemberRecord
 
 /// Pause before absent members are asked again.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long a node waits before it trusts DNS that others do not run. Kubernetes caches for 30 s.
+const ABSENCE_WAIT: Duration = Duration::from_secs(45);
+/// How long a probe may take, and how long its result counts.
+const ABSENCE_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Why this node cannot get into a cluster. Waiting does not help.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
@@ -101,6 +106,8 @@ pub struct Bootstrapper {
     pub(super) previous_cluster: Option<ClusterId>,
     /// Held while an identity is written, so that two bootstraps cannot both write one.
     write_lock: Mutex<()>,
+    /// When this node began to wait, and when it last found that only absent members hold it up.
+    absence: Mutex<(Duration, Option<Duration>)>,
 }
 
 /// Waits for the identity that a bootstrap node gives to this node. A function of its own, so that
@@ -139,6 +146,7 @@ impl Bootstrapper {
             me: LocalNode { name, url, instance, mode, is_bootstrap_node },
             bootstrap_instance: Mutex::default(),
             previous_cluster,
+            absence: Mutex::new((os.clock.monotonic(), None)),
             config,
             os,
             transport,
@@ -152,6 +160,25 @@ impl Bootstrapper {
     /// What this node is waiting for, as text.
     pub fn progress_text(&self) -> BootstrapProgress {
         self.progress_text.subscribe()
+    }
+
+    /// Whether this node has long waited for initial members that certainly do not run, and has
+    /// found no cluster. Then a rollout must go on to them, and cannot harm anything.
+    pub fn waits_for_absent_members(&self) -> bool {
+        let (now, (_, found_at)) = (self.os.clock.monotonic(), *lock(&self.absence));
+        found_at.is_some_and(|at| now.saturating_sub(at) < ABSENCE_PROBE_TIMEOUT)
+    }
+
+    async fn probe_absence(&self, round: &DiscoveryRound) {
+        let waited = self.os.clock.monotonic().saturating_sub(lock(&self.absence).0);
+        let is_new = self.previous_cluster.is_none() && round.has_found_no_cluster();
+        if waited < ABSENCE_WAIT || !is_new || round.silent.is_empty() {
+            return;
+        }
+        let probe = |url| self.transport.refuses_connections(url, ABSENCE_PROBE_TIMEOUT);
+        if join_all(round.silent.iter().map(probe)).await.into_iter().all(|refuses| refuses) {
+            lock(&self.absence).1 = Some(self.os.clock.monotonic());
+        }
     }
 
     /// Waits until this node has an identity: from its own bootstrap, from a bootstrap node, or
@@ -306,6 +333,7 @@ impl Bootstrapper {
         others: &[ExpectedPeer],
         optional_peers: &[NodeUrl],
     ) -> DiscoveryRound {
+        self.transport.refresh_addresses(&all_peer_urls(others, optional_peers));
         let hello = |url| send_control_request(&*self.transport, url, &ControlRequest::Hello);
         let (responses, optional_responses) = tokio::join!(
             join_all(others.iter().map(|other| hello(&other.url))),
@@ -322,6 +350,7 @@ impl Bootstrapper {
         for (url, response) in optional_peers.iter().zip(optional_responses) {
             round.record_optional_peer(url, response, others, &self.me);
         }
+        self.probe_absence(&round).await;
         round
     }
 

@@ -1,0 +1,139 @@
+//! Writes a state as a snapshot that etcd restores.
+
+use std::io::{self, Write};
+
+use bitacora_state::StateView;
+use bitacora_types::{Index, Key, KeyEntry, LeaseId};
+use prost::Message;
+use ring::digest;
+
+use crate::bbolt::{Layout, Record, Writer, write_header};
+use crate::schema::{self, HASH_BYTES, KeyValue, Lease, Revision};
+
+const PAGE_SIZE: usize = 4096;
+/// For the open pages, which may hold two of the largest values, and for their encoding.
+const BUFFERS_BYTES: usize = 8 << 20;
+
+/// A state that is to be written. etcd sees it as compacted at [`Export::revision`].
+pub struct Export {
+    view: StateView,
+    revision: Index,
+    /// The keys that this revision has deleted: a watch may still start at it (ES3).
+    deleted: Vec<Key>,
+}
+
+impl Export {
+    /// Takes time for each change of the newest revision.
+    pub fn new(view: StateView) -> Self {
+        let newest = view.revision().max(Index::new(1));
+        let (revision, deleted) = match view.all_changes(newest, 0) {
+            Ok(changes) => {
+                let deletions = changes.filter(|change| change.after.is_none());
+                (newest, deletions.map(|change| change.key.clone()).collect())
+            }
+            Err(_) => (newest.next(), Vec::new()),
+        };
+        Self { view: view.without_history(), revision, deleted }
+    }
+
+    /// The revision at which etcd continues.
+    pub const fn revision(&self) -> Index {
+        self.revision
+    }
+
+    /// The memory that [`Self::write`] needs: buffers, and 16 bytes to sort each key.
+    pub fn memory_bytes(&self) -> usize {
+        BUFFERS_BYTES + self.view.len() * size_of::<(&Key, &KeyEntry)>()
+    }
+
+    /// Writes the snapshot to what `open` returns for its length in bytes. Blocks.
+    ///
+    /// # Errors
+    /// Those of the writer.
+    pub fn write<W: Write>(&self, open: impl FnOnce(u64) -> W) -> io::Result<()> {
+        self.write_with_page_size(PAGE_SIZE, open)
+    }
+
+    pub(crate) fn write_with_page_size<W: Write>(
+        &self,
+        page_size: usize,
+        open: impl FnOnce(u64) -> W,
+    ) -> io::Result<()> {
+        let mut keys = Vec::with_capacity(self.view.len());
+        keys.extend(self.view.iter());
+        keys.sort_unstable_by_key(|&(key, entry)| (entry.metadata().modify_index, key));
+        // The header names the last page, so a first pass only counts the pages.
+        let layout = self.write_buckets(&keys, Writer::new(io::sink(), page_size))?;
+        let out = open(layout.page_count * page_size as u64 + HASH_BYTES);
+        let mut hashed = HashingWriter { out, hash: digest::Context::new(&digest::SHA256) };
+        write_header(&mut hashed, layout)?;
+        self.write_buckets(&keys, Writer::new(&mut hashed, page_size))?;
+        hashed.out.write_all(hashed.hash.finish().as_ref())?;
+        hashed.out.flush()
+    }
+
+    fn write_buckets(
+        &self,
+        keys: &[(&Key, &KeyEntry)],
+        mut writer: Writer<impl Write>,
+    ) -> io::Result<Layout> {
+        writer.bucket(schema::KEYS, self.changes(keys))?;
+        let leases = self.view.leases(None).map(|(id, lease)| {
+            let ttl_s = i64::try_from(lease.ttl_ms.div_ceil(1000)).unwrap_or(i64::MAX);
+            (id.get().to_be_bytes().into(), Lease { id: id.get(), ttl_s }.encode_to_vec())
+        });
+        writer.bucket(schema::LEASES, leases)?;
+        let compacted = Revision { main: self.revision.get(), sub: 0, is_deletion: false };
+        let compactions = schema::COMPACTIONS.map(|name| (name.into(), compacted.encode()));
+        writer.bucket(schema::META, compactions)?;
+        schema::EMPTY_BUCKETS.iter().try_for_each(|name| writer.bucket(name, []))?;
+        writer.finish()
+    }
+
+    /// The last change of each key, and the deletions of the newest revision.
+    fn changes(&self, keys: &[(&Key, &KeyEntry)]) -> impl Iterator<Item = Record> {
+        let revision = self.revision.get();
+        // `etcdutl snapshot status` reports the revision of the last change, so one must exist.
+        // etcd marks a revision with the empty key too, which no client can see.
+        let is_last =
+            |(_, entry): &(&Key, &KeyEntry)| entry.metadata().modify_index == self.revision;
+        let marker = (self.deleted.is_empty() && !keys.last().is_some_and(is_last)).then(Vec::new);
+        let deleted = self.deleted.iter().map(|key| key.as_bytes().to_vec()).chain(marker);
+        let deletions = deleted.map(move |key| (revision, KeyValue { key, ..KeyValue::default() }));
+        let puts = keys.iter().map(|(key, entry)| to_key_value(key, entry));
+        let mut last: Option<Revision> = None;
+        puts.map(|put| (put.mod_revision, put)).chain(deletions).map(move |(main, change)| {
+            let sub = last.filter(|last| last.main == main).map_or(0, |last| last.sub + 1);
+            let revision = Revision { main, sub, is_deletion: change.version == 0 };
+            (last.insert(revision).encode(), change.encode_to_vec())
+        })
+    }
+}
+
+fn to_key_value(key: &Key, entry: &KeyEntry) -> KeyValue {
+    let metadata = entry.metadata();
+    KeyValue {
+        key: key.as_bytes().to_vec(),
+        create_revision: metadata.create_index.get(),
+        mod_revision: metadata.modify_index.get(),
+        version: metadata.version,
+        value: entry.value().as_bytes().to_vec(),
+        lease: metadata.lease.map_or(0, LeaseId::get),
+    }
+}
+
+struct HashingWriter<W> {
+    out: W,
+    hash: digest::Context,
+}
+
+impl<W: Write> Write for HashingWriter<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.hash.update(bytes);
+        self.out.write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}

@@ -1,0 +1,159 @@
+//! Reads the newest revision of a snapshot.
+
+use std::collections::BTreeMap;
+use std::io::{Read, Seek, SeekFrom};
+
+use bitacora_state::State;
+use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, LeaseId, Value};
+use prost::Message;
+use ring::digest;
+
+use crate::Error;
+use crate::bbolt::Database;
+use crate::schema::{self, HASH_BYTES, KeyValue, Lease, Revision};
+
+/// Every page size is a multiple of this. So the length of a file shows whether it has a hash.
+const SECTOR_BYTES: u64 = 512;
+/// Indexes stay below 2^51 (`docs/adr/0031-indexes-after-a-restore.md`).
+const REVISION_LIMIT: u64 = 1 << 51;
+/// etcd grants no longer TTL.
+const TTL_MAX_S: i64 = 9_000_000_000;
+/// How much of a key an error shows.
+const QUOTED_KEY_CHARS: usize = 100;
+const INVALID_CHANGE: Error = Error::Corrupt("a change of a key is not valid");
+
+/// What a snapshot has.
+pub struct Import {
+    /// The keys and leases. Its last index is etcd's revision.
+    pub state: State,
+    /// etcd's revision.
+    pub revision: Index,
+    /// How many older revisions of keys were left out.
+    pub old_revisions: u64,
+    /// How many users were left out.
+    pub users: u64,
+    /// How many roles were left out.
+    pub roles: u64,
+}
+
+/// Verifies and reads a file from `etcdctl snapshot save`. Blocks.
+///
+/// # Errors
+/// [`Error`].
+pub fn import(mut file: impl Read + Seek) -> Result<Import, Error> {
+    let length = verify_hash(&mut file)?;
+    import_database(file, length)
+}
+
+/// Returns the length without the hash.
+fn verify_hash(file: &mut (impl Read + Seek)) -> Result<u64, Error> {
+    let length = file.seek(SeekFrom::End(0))?;
+    if length % SECTOR_BYTES != HASH_BYTES {
+        return Err(Error::Corrupt(
+            "it has no hash at its end. It is truncated, or a copy of member/snap/db, which may \
+             lack the newest writes: use `etcdctl snapshot save`",
+        ));
+    }
+    file.rewind()?;
+    let (mut hash, mut buffer) = (digest::Context::new(&digest::SHA256), Vec::new());
+    let mut database = file.take(length - HASH_BYTES);
+    while database.by_ref().take(1 << 20).read_to_end(&mut buffer)? > 0 {
+        hash.update(&buffer);
+        buffer.clear();
+    }
+    file.read_to_end(&mut buffer)?;
+    if buffer != hash.finish().as_ref() {
+        return Err(Error::Corrupt("its SHA-256 hash does not match"));
+    }
+    Ok(length - HASH_BYTES)
+}
+
+pub(crate) fn import_database(file: impl Read + Seek, length: u64) -> Result<Import, Error> {
+    let mut database = Database::open(file, length)?;
+    if !database.has_bucket(schema::KEYS) {
+        return Err(Error::Corrupt("it is a bbolt database, but not one of etcd"));
+    }
+    let (mut keys, mut revision, mut puts) = (BTreeMap::new(), 1, 0_u64);
+    database.read_bucket(schema::KEYS, |at, change| {
+        let at = Revision::decode(at).ok_or(INVALID_CHANGE)?;
+        let mut change = KeyValue::decode(change).map_err(|_| INVALID_CHANGE)?;
+        let key = std::mem::take(&mut change.key);
+        revision = at.main.max(revision);
+        // The empty key only marks a revision.
+        if at.is_deletion || key.is_empty() {
+            keys.remove(&key);
+            return Ok(());
+        }
+        let is_valid = change.version > 0
+            && change.mod_revision == at.main
+            && change.create_revision <= at.main;
+        puts += 1;
+        keys.insert(key, is_valid.then_some(change).ok_or(INVALID_CHANGE)?);
+        Ok(())
+    })?;
+    let revision = read_compaction(&mut database)?.max(revision);
+    if revision >= REVISION_LIMIT {
+        return Err(Error::Corrupt("its revision is above 2^51"));
+    }
+    let (revision, old_revisions) = (Index::new(revision), puts - keys.len() as u64);
+    let leases = read_leases(&mut database)?;
+    let entries = keys.into_iter().map(|(key, change)| to_entry(&key, &change, &leases));
+    let state = State::import(revision, entries.collect::<Result<_, _>>()?, &leases);
+    let (users, roles) =
+        (count(&mut database, schema::USERS)?, count(&mut database, schema::ROLES)?);
+    Ok(Import { state, revision, old_revisions, users, roles })
+}
+
+fn read_compaction(database: &mut Database<impl Read + Seek>) -> Result<u64, Error> {
+    let mut newest = 0;
+    database.read_bucket(schema::META, |name, value| {
+        if schema::COMPACTIONS.iter().any(|it| it.as_bytes() == name) {
+            let at = Revision::decode(value).ok_or(Error::Corrupt("a compaction is not valid"))?;
+            newest = at.main.max(newest);
+        }
+        Ok(())
+    })?;
+    Ok(newest)
+}
+
+/// The TTL of each lease, in milliseconds.
+fn read_leases(database: &mut Database<impl Read + Seek>) -> Result<BTreeMap<LeaseId, u64>, Error> {
+    const INVALID: Error = Error::Corrupt("a lease is not valid");
+    let mut leases = BTreeMap::new();
+    database.read_bucket(schema::LEASES, |_, lease| {
+        let Lease { id, ttl_s } = Lease::decode(lease).map_err(|_| INVALID)?;
+        let ttl_ms = ttl_s.clamp(1, TTL_MAX_S).unsigned_abs() * 1000;
+        leases.insert(LeaseId::new(id).ok_or(INVALID)?, ttl_ms);
+        Ok(())
+    })?;
+    Ok(leases)
+}
+
+fn count(database: &mut Database<impl Read + Seek>, bucket: &str) -> Result<u64, Error> {
+    let mut count = 0;
+    database.read_bucket(bucket, |_, _| {
+        count += 1;
+        Ok(())
+    })?;
+    Ok(count)
+}
+
+fn to_entry(
+    key: &[u8],
+    change: &KeyValue,
+    leases: &BTreeMap<LeaseId, u64>,
+) -> Result<(Key, KeyEntry), Error> {
+    let unsupported = |reason| {
+        let key = String::from_utf8_lossy(key).chars().take(QUOTED_KEY_CHARS).collect();
+        Error::Unsupported { key, reason }
+    };
+    let metadata = KeyMetadata {
+        create_index: Index::new(change.create_revision),
+        modify_index: Index::new(change.mod_revision),
+        version: change.version,
+        // etcd also keeps a key whose lease is missing.
+        lease: LeaseId::new(change.lease).filter(|id| leases.contains_key(id)),
+    };
+    let value = Value::new(&change.value).map_err(unsupported)?;
+    Ok((Key::new(key).map_err(unsupported)?, KeyEntry::new(value, metadata)))
+}

@@ -1,0 +1,210 @@
+//! Resolves the host names of other nodes, and keeps the last good addresses.
+//!
+//! # Invariants
+//! - RE1 Once a name has been resolved, a DNS that fails or hangs delays a connection by at most
+//!   [`FRESH_WAIT`]. So an election needs no DNS.
+//! - RE2 A name has at most one lookup at a time: each one occupies a thread.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bitacora_os::lock;
+use bitacora_types::{LOCALHOST, NodeUrl};
+use futures_util::FutureExt;
+use futures_util::future::Shared;
+use reqwest::dns::{Name, Resolve, Resolving};
+use tokio::time::{Instant, timeout_at};
+
+use super::BoxFuture;
+
+/// How long after its start a lookup is waited for, if there are addresses to fall back on.
+const FRESH_WAIT: Duration = Duration::from_millis(50);
+/// How often the names of members are looked up.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// How glibc, musl and macOS say that a name does not exist. The error has no code.
+const NO_SUCH_NAME: [&str; 2] = ["not known", "does not resolve"];
+
+type Addresses = Result<Vec<IpAddr>, Arc<io::Error>>;
+
+/// The addresses of other nodes. Clones share them.
+#[derive(Clone)]
+pub struct Resolver(Arc<Inner>);
+
+struct Inner {
+    look_up: Box<dyn Fn(String) -> BoxFuture<Addresses> + Send + Sync>,
+    hosts: Mutex<BTreeMap<String, Host>>,
+    version: AtomicU64,
+}
+
+struct Host {
+    /// The last good result.
+    addresses: Vec<IpAddr>,
+    /// Runs on a blocking thread once it was polled. Whoever comes next takes its result.
+    lookup: Option<Shared<BoxFuture<Addresses>>>,
+    started: Instant,
+}
+
+impl Default for Resolver {
+    /// Uses the resolver of the system.
+    fn default() -> Self {
+        Self::new(|host| {
+            Box::pin(async move {
+                let found = tokio::net::lookup_host((host, 0)).await?;
+                Ok(found.map(|address| address.ip()).collect())
+            })
+        })
+    }
+}
+
+impl Resolver {
+    fn new(look_up: impl Fn(String) -> BoxFuture<Addresses> + Send + Sync + 'static) -> Self {
+        let (hosts, version) = Default::default();
+        Self(Arc::new(Inner { look_up: Box::new(look_up), hosts, version }))
+    }
+
+    /// Changes when a name gets other addresses. Open connections may then lead to the wrong node.
+    pub(super) fn version(&self) -> u64 {
+        self.0.version.load(Ordering::Relaxed)
+    }
+
+    /// Looks up the names of these nodes if that is due, and forgets all others. Does not wait.
+    pub(super) fn refresh(&self, nodes: &[NodeUrl]) {
+        let names = || nodes.iter().filter(|url| url.has_host_name()).map(NodeUrl::host);
+        lock(&self.0.hosts).retain(|name, host| {
+            self.take_result(host);
+            host.lookup.is_some() || names().any(|it| it == name)
+        });
+        names().for_each(|name| self.with_lookup(name, REFRESH_INTERVAL, |_| ()));
+    }
+
+    /// The addresses of a host, in the order in which they are tried.
+    pub(super) async fn addresses(&self, name: &str) -> Addresses {
+        if name == "localhost" {
+            return Ok(LOCALHOST.map(|it| it.ip()).into());
+        }
+        if let Ok(address) = name.parse() {
+            return Ok(vec![address]);
+        }
+        let inspect = |host: &Host| (host.lookup.clone(), host.addresses.clone(), host.started);
+        let (lookup, known, started) = self.with_lookup(name, Duration::ZERO, inspect);
+        let Some(lookup) = lookup else { return Ok(known) };
+        let result = if known.is_empty() {
+            lookup.await
+        } else {
+            let fresh = timeout_at(started + FRESH_WAIT, lookup).await;
+            Ok(fresh.ok().and_then(Result::ok).unwrap_or(known))
+        };
+        if let Some(host) = lock(&self.0.hosts).get_mut(name) {
+            self.take_result(host);
+        }
+        result
+    }
+
+    /// Starts a lookup, unless one runs or the last one is younger than `age_min`.
+    fn with_lookup<T>(&self, name: &str, age_min: Duration, then: impl FnOnce(&Host) -> T) -> T {
+        let mut hosts = lock(&self.0.hosts);
+        let is_new = !hosts.contains_key(name);
+        let new = || Host { addresses: Vec::new(), lookup: None, started: Instant::now() };
+        let host = hosts.entry(name.to_owned()).or_insert_with(new);
+        self.take_result(host);
+        if host.lookup.is_none() && (is_new || host.started.elapsed() >= age_min) {
+            let lookup = (self.0.look_up)(name.to_owned()).shared();
+            let _ = lookup.clone().now_or_never();
+            (host.lookup, host.started) = (Some(lookup), Instant::now());
+        }
+        then(host)
+    }
+
+    fn take_result(&self, host: &mut Host) {
+        let Some(result) = host.lookup.clone().and_then(FutureExt::now_or_never) else { return };
+        host.lookup = None;
+        let Ok(addresses) = result else { return };
+        if host.addresses.iter().any(|old| !addresses.contains(old)) {
+            self.0.version.fetch_add(1, Ordering::Relaxed);
+        }
+        host.addresses = addresses;
+    }
+}
+
+impl Resolve for Resolver {
+    fn resolve(&self, name: Name) -> Resolving {
+        let resolver = self.clone();
+        Box::pin(async move {
+            let addresses = resolver.addresses(name.as_str()).await?;
+            Ok(Box::new(addresses.into_iter().map(|ip| SocketAddr::new(ip, 0))) as _)
+        })
+    }
+}
+
+/// Whether DNS works, and has no such name.
+pub(super) fn is_unknown_name(error: &io::Error) -> bool {
+    NO_SUCH_NAME.iter().any(|words| error.to_string().contains(words))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A DNS that responds after a delay, and counts its queries.
+    struct Dns {
+        delay: Duration,
+        address: Option<u8>,
+        queries: usize,
+    }
+
+    fn start(delay: Duration) -> (Resolver, Arc<Mutex<Dns>>) {
+        let dns = Arc::new(Mutex::new(Dns { delay, address: Some(1), queries: 0 }));
+        let shared = dns.clone();
+        let resolver = Resolver::new(move |_| {
+            let mut dns = lock(&shared);
+            dns.queries += 1;
+            let (delay, address) = (tokio::time::sleep(dns.delay), dns.address);
+            let failed = || Arc::new(io::Error::other("try again"));
+            Box::pin(delay.map(move |()| address.map(ip).ok_or_else(failed)))
+        });
+        (resolver, dns)
+    }
+
+    fn ip(last: u8) -> Vec<IpAddr> {
+        vec![[10, 0, 0, last].into()]
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_that_was_never_called_is_found_while_dns_fails_or_hangs_re1_re2() {
+        let (resolver, dns) = start(Duration::from_millis(1));
+        resolver.refresh(&["http://node2:5000".parse().unwrap()]);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        lock(&dns).address = None;
+        assert_eq!(resolver.addresses("node2").await.unwrap(), ip(1));
+        assert!(resolver.addresses("node3").await.is_err());
+        lock(&dns).delay = Duration::from_secs(10);
+        let (started, queries) = (Instant::now(), lock(&dns).queries);
+        for _ in 0..10 {
+            assert_eq!(resolver.addresses("node2").await.unwrap(), ip(1));
+        }
+        assert!(started.elapsed() < 2 * FRESH_WAIT);
+        assert_eq!(lock(&dns).queries, queries + 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_address_is_used_at_once_and_ends_old_connections() {
+        let (resolver, dns) = start(Duration::from_millis(1));
+        for (address, version) in [(1, 0), (1, 0), (2, 1)] {
+            lock(&dns).address = Some(address);
+            assert_eq!(resolver.addresses("node2").await.unwrap(), ip(address));
+            assert_eq!(resolver.version(), version);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lookup_outlasts_the_connection_attempt_that_started_it() {
+        let (resolver, _) = start(Duration::from_millis(700));
+        let attempt = || tokio::time::timeout(Duration::from_millis(500), resolver.addresses("n"));
+        assert!(attempt().await.is_err());
+        assert_eq!(attempt().await.unwrap().unwrap(), ip(1));
+    }
+}

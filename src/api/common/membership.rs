@@ -1,0 +1,119 @@
+//! Changes the members and transfers leadership, for both APIs.
+
+use std::time::Duration;
+
+use bitacora_types::{Index, NodeName, RaftId};
+use tokio::time::Instant;
+
+use super::auth::access::Access;
+use super::error::ApiError;
+use super::forward::{self, Served};
+use super::plan;
+use super::route::RETRY_DELAY;
+use crate::api::App;
+use crate::store::{
+    ChangeError, ChangePlan, ErrorCode, MembershipChange, StoreError, TransferError, WriteOutcome,
+};
+
+/// How a change is made.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ChangeMode {
+    pub is_dry_run: bool,
+    /// Also if it stops writes.
+    pub is_forced: bool,
+}
+
+/// Makes a change if this node leads, or forwards `request`. Returns the plan, and the index of the
+/// entry unless it is a dry run.
+pub(crate) async fn change(
+    app: &App,
+    (request, access): (&forward::Request<'_>, &Access),
+    change: &MembershipChange,
+    mode: ChangeMode,
+) -> Result<Served<(ChangePlan, Option<Index>)>, ApiError> {
+    let (cluster, deadline) = (app.store.cluster(), request.deadline);
+    let mut may_be_applied = false;
+    loop {
+        match forward::forward_unless_leader(app, request).await {
+            Ok(Served::Local(())) if may_be_applied => {}
+            Ok(Served::Local(())) => access.revalidate(app)?,
+            Ok(Served::Forwarded(response)) if response.status().is_success() => {
+                return Ok(Served::Forwarded(response));
+            }
+            // This node has already proposed the change. Another node's response, such as "no
+            // leader" or "no such member", does not show whether the change was made.
+            _ if may_be_applied => return Err(ChangeError::Deposed.into()),
+            Ok(Served::Forwarded(response)) => return Ok(Served::Forwarded(response)),
+            Err(error) => return Err(error),
+        }
+        let done = if mode.is_dry_run {
+            cluster.plan_change(change, deadline).await.map(|plan| (plan, None))
+        } else {
+            let changed = cluster.change_membership(change, mode.is_forced, deadline).await;
+            changed.map(|changed| (changed.plan, Some(changed.index)))
+        };
+        let is_in_time = Instant::now() + RETRY_DELAY < deadline;
+        match done {
+            // This node may have transferred leadership because the change removes it. The next
+            // leader decides.
+            Err(error @ (ChangeError::NotLeader | ChangeError::Deposed)) if is_in_time => {
+                may_be_applied |= matches!(error, ChangeError::Deposed);
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            Err(_) if may_be_applied => return Err(ChangeError::Deposed.into()),
+            done => return Ok(Served::Local(done?)),
+        }
+    }
+}
+
+/// Transfers leadership from this node, to `target` or to the best voter. Returns the new leader.
+pub(crate) async fn transfer_leadership(
+    app: &App,
+    target: Option<RaftId>,
+    deadline: Instant,
+) -> Result<NodeName, ApiError> {
+    let from = &app.node_info.name;
+    match app.store.transfer_leadership(target, deadline).await {
+        Ok(next) => Ok(app.store.status().member(next).map_or(from, |it| &it.name).clone()),
+        // Leadership has already moved to another node.
+        Err(TransferError::NotLeader) => Err(StoreError::NoLeader.into()),
+        Err(why @ TransferError::Timeout) => {
+            Err(ApiError::new(ErrorCode::Timeout, why.to_string())
+                .with_outcome(WriteOutcome::Unknown))
+        }
+        Err(
+            why @ (TransferError::NotAVoter(_)
+            | TransferError::NoEligibleVoter
+            | TransferError::InProgress
+            | TransferError::Reelected),
+        ) => Err(ApiError::new(ErrorCode::ChangeRefused, format!("{why}; {from} still leads"))),
+    }
+}
+
+impl From<ChangeError> for ApiError {
+    fn from(error: ChangeError) -> Self {
+        let text = error.to_string();
+        match error {
+            ChangeError::NotLeader => StoreError::NoLeader.into(),
+            ChangeError::InProgress => Self::new(ErrorCode::ChangeInProgress, text)
+                .with_retry_after(Duration::from_secs(1)),
+            ChangeError::NoSuchMember(_) => Self::new(ErrorCode::NoSuchMember, text),
+            // Leadership may still move, but the members did not change.
+            ChangeError::TransferFailed(TransferError::Timeout) => {
+                Self::new(ErrorCode::Timeout, text).with_outcome(WriteOutcome::NotApplied)
+            }
+            ChangeError::TransferFailed(_) | ChangeError::OldRelease => {
+                Self::new(ErrorCode::ChangeRefused, text)
+            }
+            ChangeError::Refused(plan) => {
+                let may_be_forced = plan.is_allowed(true);
+                let hint = if may_be_forced { "; to do it anyway, add force=true" } else { "" };
+                Self::new(ErrorCode::ChangeRefused, format!("{text}{hint}"))
+                    .with_extensions(|it| it.plan = Some(plan::to_json(&plan, false, false, None)))
+            }
+            ChangeError::Unknown(_) | ChangeError::Deposed => {
+                Self::new(ErrorCode::Timeout, text).with_outcome(WriteOutcome::Unknown)
+            }
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Streams a view of the state to a client: a backup, or a snapshot for etcd.
+//!
+//! A separate thread encodes the view, one or two chunks ahead of the client. If the client reads
+//! nothing, `serve` closes the connection (SV4), which ends the thread too. If the client reads too
+//! slowly, the transfer is aborted (`send_timeout`), so that the client does not block others. It
+//! is also aborted if the values that only it keeps in memory exceed the budget of its request.
+
+use std::time::Duration;
+
+use bitacora_admission::{Budget, Class, Permit, WorkPermit};
+use bitacora_types::Index;
+use futures_util::{Stream, stream};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
+
+use super::error::ApiError;
+use crate::api::App;
+use crate::store::{ErrorCode, RetainedValues};
+
+/// How often the memory of a transfer is charged while its client reads nothing.
+const CHARGE_INTERVAL: Duration = Duration::from_millis(100);
+/// Time for a transfer, in addition to the time for its length.
+const SEND_TIMEOUT_BASE: Duration = Duration::from_mins(1);
+/// The lowest average speed at which a client may read.
+const RATE_MIN_BYTES_PER_S: u64 = 64 << 10;
+/// Chunks that are buffered for the client.
+const BUFFERED_CHUNKS: usize = 2;
+
+/// The right to keep an old version of the state in memory.
+pub(crate) struct Transfer {
+    app: App,
+    permit: WorkPermit,
+    memory: Permit,
+}
+
+impl Transfer {
+    /// Call this before taking the view.
+    pub(crate) async fn admit(app: &App, budget: &Budget) -> Result<Self, ApiError> {
+        let permit = app.admission.acquire_bulk_transfer(Class::LongLived, Instant::now()).await;
+        let permit = permit.map_err(|_| {
+            let detail =
+                "this node is already sending two backups; ask another node, or try again later";
+            ApiError::new(ErrorCode::Overloaded, detail).with_retry_after(Duration::from_secs(5))
+        })?;
+        Ok(Self { app: app.clone(), permit, memory: budget.acquire(0)? })
+    }
+
+    /// Runs `encode` on another thread, for a view of about `length` bytes that was just taken
+    /// after the entry `at`. The stream ends early if the transfer is aborted.
+    pub(crate) fn start<T: Send + 'static>(
+        self,
+        (at, length): (Index, u64),
+        encode: impl FnOnce(&mut ChunkSender<T>) -> Option<()> + Send + 'static,
+    ) -> impl Stream<Item = T> + Send + 'static {
+        let Self { app, permit, memory } = self;
+        let (sender, mut receiver) = mpsc::channel(BUFFERED_CHUNKS);
+        let retained = RetainedValues::new(app.store.clone(), at);
+        let deadline = Instant::now() + send_timeout(length);
+        let mut sender = ChunkSender { retained, memory, sender, deadline };
+        // Nothing awaits the thread: its result is the body of the response.
+        drop(app.tasks.spawn_blocking("backup", move || {
+            let _permit = permit;
+            encode(&mut sender)
+        }));
+        stream::poll_fn(move |cx| receiver.poll_recv(cx))
+    }
+}
+
+/// Maximum time to send `length` bytes.
+fn send_timeout(length: u64) -> Duration {
+    SEND_TIMEOUT_BASE.saturating_add(Duration::from_secs(length / RATE_MIN_BYTES_PER_S))
+}
+
+/// Passes the chunks of a transfer to its response.
+pub(crate) struct ChunkSender<T> {
+    retained: RetainedValues,
+    memory: Permit,
+    sender: mpsc::Sender<T>,
+    deadline: Instant,
+}
+
+impl<T> ChunkSender<T> {
+    /// `None` if the client has disconnected or reads too slowly. Blocks.
+    pub(crate) fn send(&mut self, chunk: T) -> Option<()> {
+        Handle::current().block_on(self.charge_and_send(chunk))
+    }
+
+    async fn charge_and_send(&mut self, chunk: T) -> Option<()> {
+        while Instant::now() < self.deadline {
+            let bytes = usize::try_from(self.retained.bytes()).unwrap_or(usize::MAX);
+            if self.memory.resize(bytes).is_err() {
+                tracing::warn!(
+                    event = "backup_aborted",
+                    retained_bytes = bytes,
+                    "writes have replaced too many values while a backup was sent; read it faster, \
+                     or give the node more memory"
+                );
+                return None;
+            }
+            if let Ok(slot) = timeout(CHARGE_INTERVAL, self.sender.reserve()).await {
+                return slot.ok().map(|slot| slot.send(chunk));
+            }
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_may_take_a_minute_and_a_second_more_for_each_64_kib() {
+        assert_eq!(send_timeout(100), Duration::from_mins(1));
+        assert_eq!(send_timeout(64 << 20), Duration::from_secs(1084));
+    }
+}

@@ -1,0 +1,80 @@
+//! `Maintenance/Snapshot`: the state as a file that etcd restores.
+
+use std::convert::Infallible;
+use std::io::{self, BufWriter, Write};
+
+use axum::body::Body;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
+use bitacora_etcd_snapshot::Export;
+use bytes::Bytes;
+use futures_util::StreamExt;
+use http_body::Frame;
+use http_body_util::StreamBody;
+use tokio::time::Instant;
+
+use super::call::Call;
+use super::encoding::Encoding;
+use super::grpc::ok_trailers;
+use super::proto::{Empty, ResponseHeader, SnapshotResponse};
+use super::reply::Reply;
+use super::status::Status;
+use crate::api::common::transfer::{ChunkSender, Transfer};
+use crate::store::Consistency;
+
+/// Maximum bytes of the file in one response.
+const BLOB_MAX_BYTES: usize = 256 << 10;
+
+/// Has every acknowledged write if this node reaches a majority. Otherwise it has this node's
+/// state, as in etcd: a snapshot is needed most when the cluster is lost.
+pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotResponse>, Status> {
+    let Call { app, encoding, .. } = call.clone();
+    let transfer = Transfer::admit(&app, &call.budget).await?;
+    let deadline = call.deadline.min(Instant::now() + 2 * app.store.leader_lease());
+    if let Err(error) = app.store.read_barrier(Consistency::Linearizable, deadline).await {
+        tracing::warn!(event = "stale_snapshot", %error, "an etcd snapshot may lack newer writes");
+    }
+    call.access.revalidate(&app)?;
+    let view = app.store.state_view(Consistency::Stale).value;
+    let extent = (view.applied().map(|at| at.index).unwrap_or_default(), view.estimated_bytes());
+    let export = Export::new(view);
+    let memory = call.budget.acquire(export.memory_bytes())?;
+    let header = Some(call.header_at(export.revision()));
+    let frames = transfer.start(extent, move |sender| {
+        let _memory = memory;
+        let written = export.write(|remaining_bytes| {
+            let responses = Responses { sender: &mut *sender, encoding, header, remaining_bytes };
+            BufWriter::with_capacity(BLOB_MAX_BYTES, responses)
+        });
+        written.ok()?;
+        // Without them, the client knows that the file is incomplete.
+        (encoding == Encoding::Grpc).then(|| sender.send(Frame::trailers(ok_trailers())))?
+    });
+    let body = Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)));
+    Ok(Reply::Encoded(([(CONTENT_TYPE, encoding.content_type())], body).into_response()))
+}
+
+/// Sends what is written to it as responses.
+struct Responses<'a> {
+    sender: &'a mut ChunkSender<Frame<Bytes>>,
+    encoding: Encoding,
+    /// For the first response.
+    header: Option<ResponseHeader>,
+    remaining_bytes: u64,
+}
+
+impl Write for Responses<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let blob = bytes.get(..BLOB_MAX_BYTES).unwrap_or(bytes).to_vec();
+        let length = blob.len();
+        self.remaining_bytes = self.remaining_bytes.saturating_sub(length as u64);
+        let (header, remaining_bytes) = (self.header.take(), self.remaining_bytes);
+        let response = SnapshotResponse { header, remaining_bytes, blob };
+        let sent = self.sender.send(Frame::data(self.encoding.encode_stream_item(&response)));
+        sent.map(|()| length).ok_or_else(|| io::ErrorKind::BrokenPipe.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

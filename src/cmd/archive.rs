@@ -1,0 +1,109 @@
+//! Reads what `restore` and `backup verify` take: a backup, or a snapshot of etcd.
+
+use std::fs::File;
+use std::io::{self, BufReader, Cursor, IsTerminal, Read};
+use std::path::Path;
+
+use bitacora_cli::error::CliError;
+use bitacora_cli::output;
+use bitacora_consensus::archive::backup::{self, BackupError, SnapshotError, VerifiedBackup};
+use bitacora_etcd_snapshot::{self as etcd, Import};
+use bitacora_state::State;
+use serde_json::{Value as Json, json};
+
+/// A file that was read and verified.
+pub(super) enum Archive {
+    Backup(VerifiedBackup),
+    Etcd(Import),
+}
+
+impl Archive {
+    /// Reads and checks a whole file, or stdin.
+    pub(super) fn read(path: &Path) -> Result<Self, CliError> {
+        let failed = |error| read_error(path, error);
+        if is_stdio(path) && io::stdin().is_terminal() {
+            output::print_stderr("reading a backup from stdin");
+        }
+        let file = (!is_stdio(path)).then(|| File::open(path)).transpose().map_err(failed)?;
+        let mut reader: Box<dyn Read> =
+            file.as_ref().map_or_else(|| Box::new(io::stdin().lock()) as _, |it| Box::new(it) as _);
+        let mut start = Vec::new();
+        reader
+            .by_ref()
+            .take(etcd::SIGNATURE_BYTES as u64)
+            .read_to_end(&mut start)
+            .map_err(failed)?;
+        if !etcd::has_signature(&start) {
+            return read_backup(path, start.as_slice().chain(reader)).map(Self::Backup);
+        }
+        let imported = match file.as_ref().filter(|it| it.metadata().is_ok_and(|it| it.is_file())) {
+            Some(file) => etcd::import(file),
+            // A pipe cannot seek.
+            None => reader
+                .read_to_end(&mut start)
+                .map_err(Into::into)
+                .and_then(|_| etcd::import(Cursor::new(start))),
+        };
+        imported.map(Self::Etcd).map_err(|error| match error {
+            etcd::Error::Read(error) => failed(error),
+            etcd::Error::Corrupt(_) => corrupt(path, &error),
+            etcd::Error::Unsupported { .. } => {
+                CliError::Other(format!("{}: {error}", display_name(path)))
+            }
+        })
+    }
+
+    pub(super) const fn state(&self) -> &State {
+        match self {
+            Self::Backup(backup) => &backup.state,
+            Self::Etcd(import) => &import.state,
+        }
+    }
+}
+
+/// Reads and checks a backup that comes from the file at `path`.
+pub(super) fn read_backup(path: &Path, reader: impl Read) -> Result<VerifiedBackup, CliError> {
+    backup::read_and_verify(BufReader::with_capacity(1 << 20, reader)).map_err(
+        |error| match error {
+            error if error.is_corruption() => corrupt(path, &error),
+            BackupError::Read(error) | BackupError::Snapshot(SnapshotError::Read(error)) => {
+                read_error(path, error)
+            }
+            error => CliError::Other(format!("{}: {error}", display_name(path))),
+        },
+    )
+}
+
+/// What a snapshot of etcd has, and what an import leaves out.
+pub(super) fn describe_import(import: &Import) -> (String, Json) {
+    let Import { state, revision, old_revisions, users, roles } = import;
+    let (keys, leases) = (state.current().len(), state.current().leases_len());
+    let advice = if *users > 0 { "; give their clients certificates or tokens" } else { "" };
+    let text = format!(
+        "snapshot   of etcd at revision {revision}: {keys} keys, {leases} leases\n\
+         left out   members, alarms, {old_revisions} old revisions, {users} users and {roles} \
+         roles{advice}"
+    );
+    let left_out = json!({"old_revisions": old_revisions, "users": users, "roles": roles});
+    (
+        text,
+        json!({"revision": revision.get(), "keys": keys, "leases": leases, "left_out": left_out}),
+    )
+}
+
+fn read_error(path: &Path, error: io::Error) -> CliError {
+    CliError::io(format!("cannot read {}", display_name(path)), error)
+}
+
+fn corrupt(path: &Path, error: &impl ToString) -> CliError {
+    CliError::CorruptBackup { file: display_name(path), reason: error.to_string() }
+}
+
+/// The name of a file in messages.
+pub(super) fn display_name(path: &Path) -> String {
+    if is_stdio(path) { "stdin".to_owned() } else { path.display().to_string() }
+}
+
+pub(super) fn is_stdio(path: &Path) -> bool {
+    path.as_os_str() == "-"
+}
