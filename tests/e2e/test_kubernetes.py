@@ -1,0 +1,369 @@
+"""Runs bitacora under a real Kubernetes, as its datastore, and on it. Needs root.
+
+On Kubernetes, the tests run the commands of docs/kubernetes.md, while a pod writes through the
+service without retries. They share one installation.
+"""
+
+import contextlib
+import json
+import logging
+import re
+import shutil
+import subprocess
+import time
+
+import pytest
+
+import kube
+from cluster import ROOT
+
+GUIDE = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/kubernetes.md").read_text(), re.S)
+OBJECTS, OBJECTS_PER_STEP = 2000, 250
+IMAGE = {"repository": "bitacora", "tag": "dev", "digest": ""}
+# Small enough for three machines that share one host.
+RESOURCES = {"requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"memory": "512Mi"}}
+# Prints the number of each write, and whether it was acknowledged.
+WRITER = """
+n=0
+while true; do
+  n=$((n + 1))
+  if wget -q -T 10 -O /dev/null --header "Authorization: Bearer $TOKEN" \\
+    --header 'Content-Type: application/json' --post-data "{\\"w/$n\\":\\"$n\\"}" \\
+    "https://$BITACORA_SERVICE_HOST:5000/write" 2>/tmp/error
+  then echo "ok $n"; else echo "failed $n $(date +%T) $(tail -n 1 /tmp/error)"; fi
+  sleep 0.1
+done
+"""
+
+
+def guide(words):
+    """The only block of commands in docs/kubernetes.md that has these words."""
+    (block,) = (block for block in GUIDE if words in block)
+    return block
+
+
+@pytest.fixture(scope="module")
+def cluster(workdir, tools_env):
+    cluster = kube.create(workdir, tools_env)
+    for name in ("deploy", "grafana"):
+        shutil.copytree(ROOT / name, workdir / name)
+    try:
+        cluster.start()
+        yield cluster
+    finally:
+        cluster.stop()
+
+
+@pytest.fixture
+def local(cluster):
+    if not isinstance(cluster, kube.Local):
+        pytest.skip("kind's datastore cannot be replaced")
+    return cluster
+
+
+def use_bitacora(cluster):
+    if isinstance(cluster, kube.Local) and cluster.datastore != "bitacora":
+        cluster.move()
+
+
+def test_kubernetes_moves_from_etcd_to_bitacora_and_back(local):
+    def objects():
+        found = local.get("deployments,replicasets,pods,secrets,configmaps,serviceaccounts")
+        return found["items"]
+
+    local.sh("kubectl create deployment app --image busybox:1.37 --replicas 3 -- sleep inf")
+    local.sh("kubectl rollout status deployment/app --timeout 5m")
+    version = 0
+    for _ in range(2):
+        before = objects()
+        local.move()
+        assert objects() == before
+        # A write, the controllers and a kubelet work, and no version is given out again.
+        secret = f"kubectl create secret generic after-{local.moves} -o json"
+        previous, version = (
+            version,
+            int(json.loads(local.sh(secret))["metadata"]["resourceVersion"]),
+        )
+        assert version > max(previous, *(int(one["metadata"]["resourceVersion"]) for one in before))
+        local.sh(f"kubectl scale deployment/app --replicas {3 + local.moves}")
+        local.wait(f"kubectl get deployment app | grep -q ' {3 + local.moves}/'")
+        pods = [one for one in before if one["kind"] == "Pod"]
+        for pod in pods:
+            now = local.get(f"pod {pod['metadata']['name']}")
+            assert now["status"]["containerStatuses"] == pod["status"]["containerStatuses"]
+    local.sh("kubectl delete deployment app")
+
+
+def test_a_client_without_a_certificate_reads_nothing(local):
+    use_bitacora(local)
+    command = local.etcdctl("get --prefix /registry")
+    assert "/registry" in local.sh(f"{command} --keys-only")
+    refused = local.run(command.replace("--cert client.crt --key client.key", ""))
+    assert refused.returncode and not refused.stdout
+
+
+def test_no_event_is_missed_while_the_datastore_fails(local):
+    def kill_leader():
+        statuses = [local.store_status(number) for number in range(3)]
+        leader = [one["header"]["member_id"] for one in statuses].index(statuses[0]["leader"])
+        local.kill(f"store{leader}")
+        local.start_store(leader)
+
+    def restart_all():
+        for number in range(3):
+            local.kill(f"store{number}")
+        for number in range(3):
+            local.start_store(number)
+
+    use_bitacora(local)
+    local.sh("kubectl create namespace events")
+    path = "/api/v1/namespaces/events/secrets"
+    start = json.loads(local.sh(f"kubectl get --raw {path}"))["metadata"]["resourceVersion"]
+    watch = f"{path}?watch=true&resourceVersion={start}"
+    kubectl = f"{ROOT}/target/conda/kubernetes/bin/kubectl --kubeconfig pki/admin.conf"
+    local.spawn("watch", f"{kubectl} get --raw '{watch}'")
+    names = [f"s{number}" for number in range(OBJECTS)]
+    faults = {2: kill_leader, 4: restart_all, 6: kill_leader}
+    for step, first in enumerate(range(0, OBJECTS, OBJECTS_PER_STEP)):
+        batch = names[first : first + OBJECTS_PER_STEP]
+        items = [{"apiVersion": "v1", "kind": "Secret", "metadata": {"name": one}} for one in batch]
+        document = {"apiVersion": "v1", "kind": "List", "items": items}
+        (local.directory / "batch.json").write_text(json.dumps(document))
+        apply = "kubectl -n events apply --server-side --validate=false -f batch.json"
+        options = {"cwd": local.directory, "env": local.env, "stdout": subprocess.PIPE}
+        with subprocess.Popen(apply.split(), **options) as applying:
+            applying.stdout.readline()
+            faults.get(step, lambda: None)()
+            applying.communicate()
+        if applying.returncode:
+            local.wait(apply)
+    local.wait(f"test $(wc -l <watch.log) -ge {OBJECTS}")
+    local.kill("watch")
+    events = map(json.loads, (local.directory / "watch.log").read_text().splitlines())
+    seen = [(one["type"], one["object"]["metadata"].get("name")) for one in events]
+    assert sorted(seen) == sorted(("ADDED", name) for name in names)
+
+
+class Installation:
+    """bitacora in a namespace, installed with Helm."""
+
+    def __init__(self, cluster, namespace):
+        self.cluster, self.namespace = cluster, namespace
+        self.values = {"image": IMAGE, "resources": RESOURCES}
+
+    def script(self, commands):
+        (self.cluster.directory / "mine.yaml").write_text(json.dumps(self.values))
+        functions = guide("store_secret() {") + guide("apply() { helm")
+        return f"{functions}\nNS={self.namespace}\n{commands}"
+
+    def sh(self, commands, stdin=None):
+        return self.cluster.sh(self.script(commands), stdin)
+
+    def wait(self, commands):
+        self.cluster.wait(self.script(commands))
+
+    def wait_for_voters(self, count):
+        self.sh("k rollout status statefulset/bitacora --timeout 5m")
+        self.wait(f"test $(k get pods -l $NODES --no-headers | grep -c '1/1 *Running') = {count}")
+        self.wait(f"test $(b cluster members | grep -cw voter) = {count}")
+
+    def leader(self):
+        return json.loads(self.sh("b status -o json"))["leader"]
+
+    def machine(self, pod):
+        return self.sh(f"k get pod {pod} -o jsonpath={{.spec.nodeName}}")
+
+    def start_writer(self):
+        token = self.sh("b token create writer --write w/").strip()
+        self.writer_machine = self.machine("bitacora-0")
+        container = {"name": "writer", "image": "busybox:1.37", "command": ["sh", "-c", WRITER]}
+        container["env"] = [{"name": "TOKEN", "value": token}]
+        metadata = {"name": "writer", "labels": {"bitacora-client": "true"}}
+        spec = {"nodeName": self.writer_machine, "containers": [container]}
+        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
+        self.sh("k create -f -", json.dumps(pod))
+        self.wait("k logs writer | grep -c ^ok")
+
+    def writes(self):
+        return self.sh("k logs writer").splitlines()
+
+    def wait_for_writes(self):
+        """Waits until twenty new writes in a row have succeeded."""
+        count = len(self.writes()) + 20
+        self.wait(f"test $(k logs writer | tail -n +{count - 19} | tail -20 | grep -c ^ok) = 20")
+
+    def assert_stored(self, writes):
+        acknowledged = {f"w/{line.split()[1]}" for line in writes if line.startswith("ok")}
+        assert acknowledged <= set(re.findall(r"\bw/\d+", self.sh("b list w/")))
+
+    @contextlib.contextmanager
+    def under_writes(self, may_fail=False):
+        self.wait_for_writes()
+        first, started = len(self.writes()), time.monotonic()
+        yield
+        self.wait_for_writes()
+        writes = self.writes()
+        failed = [line for line in writes[first:] if not line.startswith("ok")]
+        elapsed_s = time.monotonic() - started
+        logging.info("%d of %d writes failed in %d s", len(failed), len(writes) - first, elapsed_s)
+        assert may_fail or not failed
+        self.assert_stored(writes)
+
+
+@pytest.fixture(scope="module")
+def installed(cluster):
+    use_bitacora(cluster)
+    installation = Installation(cluster, "bitacora")
+    installation.sh(
+        "rm -f cluster.secret\n" + guide("bitacora secret new") + guide("apply\nk rollout status")
+    )
+    installation.wait_for_voters(3)
+    installation.start_writer()
+    return installation
+
+
+@pytest.mark.parametrize("overlay", ["dev", "prod"])
+def test_install_with_kustomize(cluster, overlay):
+    use_bitacora(cluster)
+    installation = Installation(cluster, f"from-{overlay}")
+    mine = cluster.directory / "deploy/kubernetes/overlays/mine"
+    mine.mkdir(exist_ok=True)
+    resources = {"op": "replace", "path": "/spec/template/spec/containers/0/resources"}
+    # This cluster has no Prometheus operator.
+    delete = {"apiVersion": "v1", "kind": "Any", "metadata": {"name": "any"}, "$patch": "delete"}
+    patches = [
+        ({"kind": "StatefulSet"}, [resources | {"value": RESOURCES}]),
+        ({"group": "monitoring.coreos.com"}, delete),
+    ]
+    kustomization = {
+        "namespace": installation.namespace,
+        "resources": [f"../{overlay}"],
+        "images": [{"name": "images.example.com/bitacora", "newName": "bitacora", "newTag": "dev"}],
+        "patches": [{"target": target, "patch": json.dumps(patch)} for target, patch in patches],
+    }
+    (mine / "kustomization.yaml").write_text(json.dumps(kustomization))
+    commands = ["apply() { kubectl", "bitacora secret new", "apply\nk rollout status"]
+    installation.sh("rm -f cluster.secret\n" + "".join(map(guide, commands)))
+    assert (
+        installation.sh("b put key value >/dev/null; POD=bitacora-2 b get key").strip() == "value"
+    )
+    cluster.sh(f"rm cluster.secret; kubectl delete namespace {installation.namespace} --wait=false")
+
+
+def test_delete_the_leaders_pod(installed):
+    with installed.under_writes():
+        installed.sh(f"k delete pod {installed.leader()}")
+        installed.wait_for_voters(3)
+
+
+def test_rolling_restart(installed):
+    with installed.under_writes():
+        installed.values["options"] = {"BITACORA_DRAIN_TIMEOUT_MS": 9000}
+        installed.sh(guide("apply && k rollout"))
+        installed.wait_for_voters(3)
+
+
+def test_drain(installed):
+    with installed.under_writes():
+        installed.sh(f"MACHINE={installed.machine('bitacora-1')}\n{guide('kubectl drain')}")
+        installed.wait_for_voters(3)
+
+
+def test_scale_from_three_to_five_and_back(installed):
+    with installed.under_writes():
+        installed.values["replicaCount"] = 5
+        installed.sh("apply")
+        installed.wait_for_voters(5)
+        for count in (4, 3):
+            installed.values["replicaCount"] = count
+            installed.sh(guide("b cluster remove").replace("bitacora-4", f"bitacora-{count}"))
+            installed.wait_for_voters(count)
+
+
+def test_replace_the_disk_of_a_full_node(installed):
+    # 120 of the 128 MiB that keys may take, written twice.
+    (installed.cluster.directory / "value").write_text("x" * (1 << 20))
+    fill = "k exec -i bitacora-0 -- bitacora put large/$((n % 120)) - <value >/dev/null"
+    installed.sh(f"for n in $(seq 240); do {fill}; done")
+    restarts = "k get pod bitacora-0 bitacora-2 -o jsonpath={..restartCount}"
+    before = installed.sh(restarts)
+    with installed.under_writes():
+        installed.sh(guide("delete pvc data-bitacora-1"))
+        installed.wait_for_voters(3)
+    assert installed.sh(restarts) == before
+    assert len(installed.sh("POD=bitacora-1 b get large/7")) >= 1 << 20
+
+
+def test_failover_needs_no_dns(installed):
+    cluster = installed.cluster
+    if not isinstance(cluster, kube.Local):
+        pytest.skip("needs the firewall of each machine")
+    machines = [installed.machine(f"bitacora-{number}") for number in range(3)]
+    installed.sh("b cluster transfer bitacora-1")
+
+    def block_dns(action):
+        for machine in machines:
+            cluster.sh(f"on {machine} iptables -t raw {action} PREROUTING -d 10.96.0.10 -j DROP")
+
+    with installed.under_writes(may_fail=True):
+        block_dns("-I")
+        try:
+            cluster.sh(f"on {machines[1]} pkill -KILL -f '^/usr/local/bin/bitacora serve'")
+            installed.sh("b put --timeout 10s without dns")
+        finally:
+            block_dns("-D")
+        installed.wait_for_voters(3)
+
+
+def test_power_off_a_machine(installed):
+    cluster, machine = installed.cluster, installed.machine("bitacora-2")
+    installed.sh("b cluster transfer bitacora-2")
+    with installed.under_writes(may_fail=True):
+        cluster.sh(f"power-off {machine}")
+        installed.sh("b put --timeout 10s without machine")
+        installed.wait(f"kubectl get node {machine} | grep -q NotReady")
+        installed.sh(f"MACHINE={machine}\n{guide('kubectl taint')}")
+        installed.wait("k get pod bitacora-2 | grep -q Pending")
+        installed.wait_for_writes()
+        cluster.sh(f"kubectl taint nodes {machine} node.kubernetes.io/out-of-service-")
+        cluster.power_on(machine)
+        installed.wait_for_voters(3)
+
+
+def test_change_the_secret(installed):
+    scraped_ca = "k get secret bitacora -o jsonpath='{.data.ca\\.pem}' | base64 -d"
+    before = installed.sh(scraped_ca)
+    with installed.under_writes():
+        installed.sh("rm -f cluster.secret\n" + guide("rotate add"))
+    assert before != installed.sh(scraped_ca) == installed.sh("b secret ca")
+    assert "secret" not in installed.sh("b doctor")
+
+
+def test_backup_and_restore(installed):
+    writes = installed.writes()
+    installed.sh(guide("b backup"))
+    restore = installed.cluster.directory / "deploy/kubernetes/restore.yaml"
+    restore.write_text(re.sub(r"images.example.com/\S+", "bitacora:dev", restore.read_text()))
+    restored = Installation(installed.cluster, "bitacora-restored")
+    restored.sh(guide("restore.yaml"))
+    restored.wait_for_voters(3)
+    restored.assert_stored(writes)
+    installed.cluster.sh("kubectl delete namespace bitacora-restored --wait=false")
+
+
+@pytest.mark.parametrize(
+    "mistake",
+    [{"image": IMAGE | {"tag": "wrong"}}, {"resources": {"requests": {"cpu": "1000"}}}],
+    ids=["image", "cpu"],
+)
+def test_a_first_install_recovers_when_its_mistake_is_corrected(cluster, mistake):
+    use_bitacora(cluster)
+    installation = Installation(cluster, f"wrong-{next(iter(mistake))}")
+    correct = installation.values
+    installation.values = correct | mistake
+    installation.sh(f"rm -f cluster.secret\n{guide('bitacora secret new')}apply")
+    installation.wait("test $(k get pods --no-headers | grep -cE 'Pending|Image') = 3")
+    installation.values = correct
+    installation.sh("apply")
+    installation.wait_for_voters(3)
+    cluster.sh(f"kubectl delete namespace {installation.namespace} --wait=false")
