@@ -22,7 +22,9 @@ class Kubernetes:
     """Runs shell commands in `directory`, with kubectl and helm for this cluster."""
 
     def __init__(self, directory: Path, env):
-        self.directory, self.env = directory, dict(env)
+        self.directory = directory
+        # A node refuses variables that it does not know.
+        self.env = {name: value for name, value in env.items() if not name.startswith("BITACORA_")}
         (directory / "bin").mkdir()
         self.env["PATH"] = f"{directory}/bin:{env['PATH']}"
         self.helm = runpy.run_path(str(ROOT / "deploy/kubernetes/generate.py"))["find_helm"]()
@@ -81,8 +83,7 @@ class Local(Kubernetes):
     """The machines of machines.sh. The API server reaches its datastore with mutual TLS."""
 
     def start(self):
-        self.env["BITACORA"] = BINARY
-        self.sh(f"{MACHINES} . control")
+        self.sh(f"BITACORA={BINARY} {MACHINES} . control")
         kubeconfig = f"--kubeconfig {self.directory}/pki/admin.conf"
         self.script("helm", f"on control {self.helm} {kubeconfig}")
         self.issue_certificates()

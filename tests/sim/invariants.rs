@@ -180,6 +180,10 @@ impl InvariantChecker {
         let Some(index) = number("bitacora-index") else { return };
         let mut state = self.0.lock().unwrap();
         state.check_node(node);
+        if !state.is_durable(index) {
+            // The leader may have changed the voters, and the node that responds not know it yet.
+            (0..state.nodes.len()).for_each(|other| state.check_node(other));
+        }
         state.check_durable(index, &format!("{node} acknowledged {index}"));
     }
 
@@ -336,11 +340,15 @@ impl State {
         }
     }
 
-    fn check_durable(&mut self, index: u64, message: &str) {
+    fn is_durable(&self, index: u64) -> bool {
         let has = |node: &&usize| self.nodes[**node].durable() >= Some(index);
         let is_majority =
             |voters: &Vec<usize>| voters.iter().filter(has).count() > voters.len() / 2;
-        if index == 0 || self.voter_sets.is_empty() || self.voter_sets.iter().any(is_majority) {
+        index == 0 || self.voter_sets.is_empty() || self.voter_sets.iter().any(is_majority)
+    }
+
+    fn check_durable(&mut self, index: u64, message: &str) {
+        if self.is_durable(index) {
             return;
         }
         let on: Vec<_> = self.nodes.iter().map(NodeRecord::durable).collect();

@@ -59,6 +59,8 @@ impl LockClient {
         while *self.clients.running.borrow() {
             if self.slots == 1 && self.random.random() {
                 self.campaign().await;
+            } else if self.slots == 1 && self.random.random_ratio(1, 4) {
+                self.lose_place_in_queue().await;
             } else {
                 // Half of the time, the node chooses the lease.
                 let lease = if self.random.random() { self.grant().await } else { None };
@@ -126,6 +128,31 @@ impl LockClient {
         self.hold(&format!("{:x}", number(&id)), token, valid_until).await;
         self.call_etcd("election/resign", &json!({"leader": leader})).await;
         self.call_etcd("lease/revoke", &json!({"ID": id})).await.map(drop)
+    }
+
+    /// Holds a lock, and deletes the key of a second call that waits for it. That call must fail.
+    async fn lose_place_in_queue(&mut self) -> Option<()> {
+        let (grant, name) = (json!({"TTL": TTL.as_secs()}), BASE64.encode("lock-3"));
+        let valid_until = Instant::now() + TTL - TTL / DRIFT_DIVISOR;
+        let holder = self.call_etcd("lease/grant", &grant).await?["ID"].take();
+        let waiter = self.call_etcd("lease/grant", &grant).await?["ID"].take();
+        self.call_etcd("lock/lock", &json!({"name": name, "lease": holder})).await?;
+        let key = format!("lock-3/{:x}", waiter.as_str()?.parse::<u64>().ok()?);
+        let (lock, unlock) =
+            (json!({"name": name, "lease": waiter}), json!({"key": BASE64.encode(key)}));
+        let random = StdRng::seed_from_u64(self.random.random());
+        let mut other =
+            Self { clients: self.clients.clone(), random, slots: 1, owners: Arc::default() };
+        let delete = async {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            other.call_etcd("lock/unlock", &unlock).await
+        };
+        let (locked, _) = tokio::join!(biased; self.call_etcd("lock/lock", &lock), delete);
+        if locked.is_some() && Instant::now() < valid_until {
+            let message = format!("lock client: {waiter} has the lock together with {holder}");
+            self.clients.violations.lock().unwrap().push(message);
+        }
+        Some(())
     }
 
     /// The response to a call of etcd's API, if the call succeeds.

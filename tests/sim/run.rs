@@ -158,12 +158,13 @@ pub async fn run(plan: Plan) -> Report {
             client.await.unwrap();
         }
         run.check_final_state(&clients, last_readers, watcher, (counted, balances)).await;
-        run.check_upgrade_gate().await;
         if plan.is_legacy_mode {
             run.check_journals(&clients).await;
             run.check_preferred_leader().await;
         }
         run.check_lease_handover(&clients).await;
+        // Last: if the gate fails, the cluster serves no more.
+        run.check_upgrade_gate().await;
     }
     for at in 0..run.hosts.len() {
         run.kill_node(at, TearPolicy::Everything).await;
