@@ -107,8 +107,14 @@ impl Cluster {
             let plan = plan::plan(change, &statuses)?;
             let is_known = |member: &MemberStatus| member.liveness != Liveness::Suspect;
             let now = Instant::now();
-            let is_enough = plan.objections.is_empty() && now >= contact_deadline;
-            if is_enough || statuses.iter().all(is_known) || now + POLL_INTERVAL >= deadline {
+            let (is_allowed, has_waited) = (plan.objections.is_empty(), now >= contact_deadline);
+            // A new leader hears from a member before it knows that the member is up to date.
+            let is_final = if statuses.iter().all(is_known) {
+                is_allowed || has_waited
+            } else {
+                is_allowed && has_waited
+            };
+            if is_final || now + POLL_INTERVAL >= deadline {
                 return Ok(plan);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
