@@ -442,6 +442,29 @@ fn a_backup_that_is_not_read_is_aborted_before_its_old_values_exceed_the_budget(
 }
 
 #[test]
+fn a_backup_ends_when_its_token_is_revoked() {
+    let cluster = Cluster::start_secured(1, &[], &support::secret::new());
+    let node = &cluster.nodes[0];
+    for key in 0..40 {
+        node.send(&put(format!("/v1/kv/{key}"), vec![b'v'; 1 << 20])).expect_status(200);
+    }
+    let token = node.send(&post("/v1/tokens", r#"{"name":"a","admin":true}"#)).field("token");
+    let mut stream = TcpStream::connect(("127.0.0.1", node.port)).unwrap();
+    let request = get("/v1/backup").token(token.as_str().unwrap()).header("Connection", "close");
+    stream.write_all(&request.encode()).unwrap();
+    stream.read_exact(&mut [0; 1]).unwrap();
+    node.send(&support::http::delete("/v1/tokens/a")).expect_status(200);
+    // A poll reads at most 64 KiB, so the whole backup would take longer than ten seconds.
+    let mut received = 0;
+    eventually("the backup ends", WAIT_TIMEOUT, || {
+        let length = stream.read(&mut vec![0; 64 << 10]).unwrap_or_default();
+        received += length;
+        (length == 0).then_some(())
+    });
+    assert!(received < 40 << 20, "{received}");
+}
+
+#[test]
 fn a_truncated_download_fails_verification_and_leaves_no_file() {
     let mut cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];

@@ -90,6 +90,19 @@ fn requests_that_arrive_together_share_messages_to_the_leader() {
 }
 
 #[test]
+fn a_follower_that_lags_refuses_an_etcd_snapshot() {
+    let cluster = Cluster::start(3, &["--enable-faults"]);
+    let (leader, follower) =
+        (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.followers()[0]]);
+    inject(follower, &json!({ "kind": "slow-disk", "for": "1m", "delay": "10s" }));
+    eventually("the follower lags", WAIT_TIMEOUT, || {
+        leader.send(&put("/v1/kv/a", vec![b'v'; MIB])).expect_status(200);
+        (follower.send(&get("/v1/kv/a?timeout=1s")).status == 503).then_some(())
+    });
+    follower.send(&post("/v3/maintenance/snapshot?timeout=1s", "")).expect_status(503);
+}
+
+#[test]
 fn only_nodes_may_forward_proposals() {
     let secret = secret::new();
     let cluster = Cluster::start_secured(1, &[], &secret);

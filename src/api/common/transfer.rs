@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use bitacora_admission::{Budget, Class, Permit, WorkPermit};
 use bitacora_types::Index;
-use futures_util::{Stream, stream};
+use futures_util::{Stream, StreamExt, stream};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
+use super::auth::access::Access;
 use super::error::ApiError;
 use crate::api::App;
 use crate::store::{ErrorCode, RetainedValues};
@@ -30,30 +31,36 @@ const BUFFERED_CHUNKS: usize = 2;
 /// The right to keep an old version of the state in memory.
 pub(crate) struct Transfer {
     app: App,
+    access: Access,
     permit: WorkPermit,
     memory: Permit,
 }
 
 impl Transfer {
     /// Call this before taking the view.
-    pub(crate) async fn admit(app: &App, budget: &Budget) -> Result<Self, ApiError> {
+    pub(crate) async fn admit(
+        app: &App,
+        access: &Access,
+        budget: &Budget,
+    ) -> Result<Self, ApiError> {
         let permit = app.admission.acquire_bulk_transfer(Class::LongLived, Instant::now()).await;
         let permit = permit.map_err(|_| {
             let detail =
                 "this node is already sending two backups; ask another node, or try again later";
             ApiError::new(ErrorCode::Overloaded, detail).with_retry_after(Duration::from_secs(5))
         })?;
-        Ok(Self { app: app.clone(), permit, memory: budget.acquire(0)? })
+        Ok(Self { app: app.clone(), access: access.clone(), permit, memory: budget.acquire(0)? })
     }
 
     /// Runs `encode` on another thread, for a view of about `length` bytes that was just taken
-    /// after the entry `at`. The stream ends early if the transfer is aborted.
+    /// after the entry `at`. The stream ends early if the transfer is aborted, or the token is
+    /// revoked.
     pub(crate) fn start<T: Send + 'static>(
         self,
         (at, length): (Index, u64),
         encode: impl FnOnce(&mut ChunkSender<T>) -> Option<()> + Send + 'static,
     ) -> impl Stream<Item = T> + Send + 'static {
-        let Self { app, permit, memory } = self;
+        let Self { app, access, permit, memory } = self;
         let (sender, mut receiver) = mpsc::channel(BUFFERED_CHUNKS);
         let retained = RetainedValues::new(app.store.clone(), at);
         let deadline = Instant::now() + send_timeout(length);
@@ -63,7 +70,8 @@ impl Transfer {
             let _permit = permit;
             encode(&mut sender)
         }));
-        stream::poll_fn(move |cx| receiver.poll_recv(cx))
+        let revoked = async move { access.wait_until_revoked(&app).await };
+        stream::poll_fn(move |cx| receiver.poll_recv(cx)).take_until(revoked)
     }
 }
 

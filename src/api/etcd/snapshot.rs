@@ -20,19 +20,23 @@ use super::proto::{Empty, ResponseHeader, SnapshotResponse};
 use super::reply::Reply;
 use super::status::Status;
 use crate::api::common::transfer::{ChunkSender, Transfer};
-use crate::store::Consistency;
+use crate::store::{Consistency, StoreError};
 
 /// Maximum bytes of the file in one response.
 const BLOB_MAX_BYTES: usize = 256 << 10;
 
-/// Has every acknowledged write if this node reaches a majority. Otherwise it has this node's
-/// state, as in etcd: a snapshot is needed most when the cluster is lost.
+/// Has every acknowledged write if this node has a leader. Otherwise it has this node's state,
+/// as in etcd: a snapshot is needed most when the cluster is lost.
 pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotResponse>, Status> {
     let Call { app, encoding, .. } = call.clone();
-    let transfer = Transfer::admit(&app, &call.budget).await?;
+    let transfer = Transfer::admit(&app, &call.access, &call.budget).await?;
     let deadline = call.deadline.min(Instant::now() + 2 * app.store.leader_lease());
-    if let Err(error) = app.store.read_barrier(Consistency::Linearizable, deadline).await {
-        tracing::warn!(event = "stale_snapshot", %error, "an etcd snapshot may lack newer writes");
+    match app.store.read_barrier(Consistency::Linearizable, deadline).await {
+        Ok(_) => {}
+        Err(error @ StoreError::Lagging { .. }) => return Err(error.into()),
+        Err(error) => {
+            tracing::warn!(event = "stale_snapshot", %error, "a snapshot may lack newer writes");
+        }
     }
     call.access.revalidate(&app)?;
     let view = app.store.state_view(Consistency::Stale).value;

@@ -32,8 +32,8 @@ pub(crate) async fn backup(State(app): State<App>, head: Parts) -> Result<Respon
     let consistency = params.consistency()?;
     let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
     params.refuse_unknown(BACKUP_PARAMS)?;
-    let transfer = Transfer::admit(&app, &request_budget(&head.extensions)).await?;
     let access = Access::from_extensions(&app, &head.extensions);
+    let transfer = Transfer::admit(&app, &access, &request_budget(&head.extensions)).await?;
     if consistency != Consistency::Stale {
         read::barrier(&app, &access, Consistency::Linearizable, deadline).await?;
     }
