@@ -131,7 +131,7 @@ fn print_result(args: &RestoreArgs, archive: &Archive, identity: &Identity, inde
          New entries follow index {index}, above all that the old cluster can have used.\n\
          \n\
          {first_step}\
-         Start this node:\n\
+         Start this node, with your other options:\n\
          \x20 bitacora serve --node-id {name} --data-dir {dir} --advertise {url} \
          --listen {listen}{secret}\n\
          Then start each other node with an empty data directory:\n\

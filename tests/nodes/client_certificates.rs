@@ -120,6 +120,8 @@ fn a_certificate_reads_and_writes_all_keys_at_any_node_under_its_own_name() {
             assert_eq!(entry["token"], "cert:admin", "{entry}");
         }
         send(delete(format!("/v1/leases/{lease}"))).expect_status(200);
+        let members = send(post("/v3/cluster/member/list", "")).field("members");
+        assert!(members[0]["clientURLs"][0].as_str().unwrap().starts_with("https://"));
         send(post("/v3/maintenance/snapshot", "")).expect_status(200);
         for request in [
             post("/v1/tokens", r#"{"name":"x","admin":true}"#),
@@ -203,4 +205,31 @@ fn http2_is_preferred_and_the_command_line_still_gets_the_clusters_certificate()
     login.arg(setup.write("cluster.secret", &setup.secret));
     let output = login.env_clear().env("HOME", setup.cluster.path()).output().unwrap();
     assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
+fn curl_gets_an_early_error_over_http2() {
+    let setup = Setup::start(1);
+    let url = format!("https://localhost:{}/v1/kv/k", setup.cluster.nodes[0].port);
+    let body = format!("@{}", setup.write("body", &"x".repeat(1 << 20)).display());
+    for _ in 0..10 {
+        let mut curl = Command::new("curl");
+        curl.args(["-sSk", "--noproxy", "*", "--http2", "-XPUT", "--data-binary", &body, &url]);
+        let output = curl.output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains("token_needed"), "{output:?}");
+    }
+}
+
+#[test]
+fn a_probe_that_offers_http2_gets_a_response_before_the_cluster_has_started() {
+    let mut cluster = Cluster::unstarted(3, &[]);
+    let node = &mut cluster.nodes[0];
+    node.enable_security(&secret::new());
+    node.start();
+    let url = format!("https://localhost:{}/livez", node.port);
+    eventually("the probe succeeds", WAIT_TIMEOUT, || {
+        let mut curl = Command::new("curl");
+        curl.args(["-sfk", "-m", "2", "--noproxy", "*", "--http2", &url]);
+        curl.output().unwrap().status.success().then_some(())
+    });
 }

@@ -62,13 +62,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PendingHandshake<S> {
         self,
         keyring: &Keyring,
         local: IpAddr,
+        prefers_http2: bool,
     ) -> io::Result<(ServerTlsStream<S>, TlsIdentity)> {
         let (tls, is_node) = (keyring.current_tls(), self.claims_to_be_peer());
         let config = if is_node {
             tls.peer_server_config()
         } else {
             let config = tls.api_server_config(&self.0.client_hello(), local, keyring.now());
-            config.map_err(io::Error::other)?
+            let mut config = config.map_err(io::Error::other)?;
+            if !prefers_http2 {
+                config.alpn_protocols.reverse();
+            }
+            config.into()
         };
         let stream = self.0.into_stream(config).await.map_err(|error| {
             // Hidden from `refusal_reason`, which is about clients.

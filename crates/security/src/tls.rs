@@ -175,7 +175,7 @@ impl Tls {
         hello: &ClientHello<'_>,
         local: IpAddr,
         now: Duration,
-    ) -> Result<Arc<ServerConfig>, TlsError> {
+    ) -> Result<ServerConfig, TlsError> {
         // Our command line says if it trusts the cluster's authority (RFC 8446, section 4.2.4).
         let is_ours = |name: &DistinguishedName| {
             self.authorities.iter().any(|ours| ours.as_ref() == name.as_ref())
@@ -189,7 +189,7 @@ impl Tls {
         let mut config = self.api_server_config.clone();
         config.cert_resolver = Arc::new(SingleCertAndKey::from(key));
         config.time_provider = Arc::new(FixedTime(now));
-        Ok(Arc::new(config))
+        Ok(config)
     }
 
     /// Clients reach a node under names that the node does not know, such as that of a service. The

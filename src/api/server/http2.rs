@@ -27,6 +27,7 @@ use tokio::time::{sleep, timeout};
 use super::listener::{Connection, HEAD_MAX_BYTES, LINGER, Server};
 use super::routes::Routes;
 use super::timeouts::{CHECKS_PER_TIMEOUT, Socket};
+use super::unread_body;
 use super::unread_input::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, UnreadInput};
 use super::write_coalescing::CoalescingWriter;
 use crate::api::etcd::grpc;
@@ -148,10 +149,14 @@ impl Server {
             request.headers_mut().entry(header::HOST).or_insert(host);
         }
         let is_grpc = grpc::rewrite_request(&mut request);
+        let unread = (!is_grpc).then(|| unread_body::intercept(request.body_mut()));
         let permit = self.charge_request(state, &request);
         let pending = permit.map(|permit| self.respond(state, request, Ok(permit)));
         async move {
             let response = pending.map_err(|_| h2::Reason::REFUSED_STREAM)?.await.map(Body::new);
+            if let Some(unread) = unread.filter(|_| !response.status().is_success()) {
+                unread.discard().await;
+            }
             let response = if is_grpc { grpc::finish_response(response) } else { response };
             Ok(response.map(ChunkedBody::new))
         }

@@ -14,5 +14,6 @@ pub(crate) mod routes;
 mod schemas;
 pub mod threads;
 mod timeouts;
+mod unread_body;
 mod unread_input;
 mod write_coalescing;

@@ -42,6 +42,7 @@ impl ConnectionTrust {
 pub struct AuthPolicy {
     keyring: Option<Keyring>,
     insecure: InsecureMode,
+    has_client_ca: bool,
     /// The host names of this node, as far as it knows them.
     hosts: Vec<String>,
 }
@@ -50,13 +51,14 @@ impl AuthPolicy {
     /// Without a keyring, no authentication is required.
     pub fn new(config: &Config, keyring: Option<Keyring>) -> Self {
         let hosts = config.node.hosts().collect();
-        Self { keyring, insecure: config.security.insecure, hosts }
+        let has_client_ca = config.security.client_ca.is_some();
+        Self { keyring, insecure: config.security.insecure, has_client_ca, hosts }
     }
 
     /// A policy without authentication or host names.
     #[cfg(test)]
     pub(crate) fn disabled() -> Self {
-        Self { keyring: None, insecure: InsecureMode::Off, hosts: Vec::new() }
+        Self { keyring: None, insecure: InsecureMode::Off, has_client_ca: false, hosts: Vec::new() }
     }
 
     /// The keys of this node.
@@ -76,7 +78,8 @@ impl AuthPolicy {
 
     /// The URL at which clients reach a node.
     pub(crate) fn client_url(&self, node: &NodeUrl) -> String {
-        if self.requires_auth() && !node.is_loopback() { node.with_tls() } else { node.to_string() }
+        let needs_tls = self.has_client_ca || !node.is_loopback();
+        if self.requires_auth() && needs_tls { node.with_tls() } else { node.to_string() }
     }
 
     /// Whether the sender of a request may act as a node.

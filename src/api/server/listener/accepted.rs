@@ -203,7 +203,9 @@ impl ConnectionGuard {
         let local = stream.local_ip()?;
         let hello = accept::read_client_hello(stream).await?;
         let is_node = hello.claims_to_be_peer();
-        let mut finishing = pin!(hello.finish(keyring, local));
+        // HTTP/2 waits until the node has started, but the kubelet's probes must not.
+        let prefers_http2 = self.server.routes.borrow().is_member();
+        let mut finishing = pin!(hello.finish(keyring, local, prefers_http2));
         let permit = if is_node { None } else { self.server.handshakes.acquire().await.ok() };
         // The first poll creates the certificate and the keys. Then the client has to respond.
         let first_poll = poll_immediate(finishing.as_mut()).await;

@@ -1,0 +1,68 @@
+//! Reads the rest of a refused HTTP/2 request.
+//!
+//! A response before the end of its request resets the stream. That is valid (RFC 9113, section
+//! 8.1), but older releases of curl then drop the response, and report a framing error.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody};
+use bytes::Bytes;
+use http_body::{Frame, SizeHint};
+use http_body_util::{BodyExt, Limited};
+use tokio::sync::oneshot;
+
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
+const DISCARD_MAX_BYTES: usize = 8 << 20;
+
+/// Gets a body back when its handler has dropped it.
+pub(super) struct UnreadBody(oneshot::Receiver<Body>);
+
+pub(super) fn intercept(body: &mut Body) -> UnreadBody {
+    let (sender, receiver) = oneshot::channel();
+    *body = Body::new(LentBody { body: std::mem::take(body), owner: Some(sender) });
+    UnreadBody(receiver)
+}
+
+impl UnreadBody {
+    pub(super) async fn discard(mut self) {
+        let Ok(body) = self.0.try_recv() else { return };
+        let mut body = Limited::new(body, DISCARD_MAX_BYTES);
+        let read = async { while let Some(Ok(_)) = body.frame().await {} };
+        let _ = tokio::time::timeout(DISCARD_TIMEOUT, read).await;
+    }
+}
+
+struct LentBody {
+    body: Body,
+    owner: Option<oneshot::Sender<Body>>,
+}
+
+impl Drop for LentBody {
+    fn drop(&mut self) {
+        if let Some(owner) = self.owner.take() {
+            drop(owner.send(std::mem::take(&mut self.body)));
+        }
+    }
+}
+
+impl HttpBody for LentBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        Pin::new(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
