@@ -2,6 +2,7 @@
 # repository, its digest, and the storage class.
 image:
   repository: images.example.com/bitacora
+  # To use a tag instead, set this to "".
   digest: sha256:0000000000000000000000000000000000000000000000000000000000000000
 resources:
   requests:

@@ -69,3 +69,5 @@ monitoring:
     release: kube-prometheus-stack
   # A Secret with the key token, which may read metrics.
   existingSecret: bitacora-metrics
+  # The PodMonitor's `tlsConfig`, if you set BITACORA_TLS_CERT. Empty: it trusts the cluster's CA.
+  tlsConfig: {}

@@ -21,11 +21,15 @@ spec:
       path: /metrics
       scheme: https
       tlsConfig:
+        {{- with .Values.monitoring.tlsConfig }}
+        {{- toYaml . | nindent 8 }}
+        {{- else }}
         # Beside the cluster secret, so that both change together.
         ca:
           secret:
             name: {{ .Values.existingSecret }}
             key: ca.pem
+        {{- end }}
       # Created manually, after the cluster has started: docs/kubernetes.md.
       authorization:
         credentials:

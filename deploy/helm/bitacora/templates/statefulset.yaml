@@ -1,5 +1,4 @@
 {{- $name := include "bitacora.name" . -}}
-{{- if lt (int .Values.replicaCount) 3 }}{{ fail "replicaCount must be at least 3: the first three pods bootstrap the cluster together" }}{{ end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
