@@ -13,7 +13,7 @@ from pathlib import Path
 from cluster import BINARY, ROOT, eventually
 
 MACHINES = ROOT / "tests/e2e/machines.sh"
-TIMEOUT_S = 300
+TIMEOUT_S = 200
 STORE_PORTS = (2371, 2372, 2373)
 """Of bitacora. etcd has 2379."""
 

@@ -7,7 +7,7 @@
 #
 # Every machine (control, node1 to node3) has its own network, mounts, process ids and cgroups. The
 # host gets no interface, route or firewall rule. Nothing is pulled: the images bitacora:dev (from
-# $BITACORA), busybox:1.37, coredns and pause are made from local files. Afterwards, DIR/bin has:
+# $BITACORA), busybox, curl, coredns and pause are made from local files. Afterwards, DIR/bin has:
 #
 #   kubectl              for this cluster
 #   on MACHINE COMMAND   runs a command there
@@ -44,7 +44,7 @@ await() {
 # ---- On the host: programs, images and certificates ----
 
 install_tools() {
-  "$ROOT/.ci/needs" iptables ip openssl pgrep
+  "$ROOT/.ci/needs" curl iptables ip openssl pgrep
   "$ROOT/.ci/conda" kubernetes kubernetes-{server,node,client}="$KUBERNETES" coredns >/dev/null
   [[ ! -e $TOOLS/done ]] || return 0
   mkdir -p "$TOOLS/deb"
@@ -86,7 +86,12 @@ make_images() {
   put "$busybox" "$root" /bin/busybox
   for applet in $("$busybox" --list | grep -vx busybox); do ln -s busybox "$root/bin/$applet"; done
   install -d -m 1777 "$root/tmp"
+  cp -a "$root" "$DIR/images/curl"
   pack "$root" busybox:1.37 '{"Env":["PATH=/bin"],"Cmd":["sh"]}'
+
+  root=$DIR/images/curl
+  put "$(command -v curl)" "$root" /bin/curl
+  pack "$root" curlimages/curl:8.11.0 '{"Env":["PATH=/bin"],"Cmd":["sh"]}'
 
   root=$DIR/images/coredns
   put "$CONDA/bin/coredns" "$root" /coredns

@@ -27,10 +27,9 @@ WRITER = """
 n=0
 while true; do
   n=$((n + 1))
-  if wget -q -T 10 -O /dev/null --header "Authorization: Bearer $TOKEN" \\
-    --header 'Content-Type: application/json' --post-data "{\\"w/$n\\":\\"$n\\"}" \\
-    "https://$BITACORA_SERVICE_HOST:5000/write" 2>/tmp/error
-  then echo "ok $n"; else echo "failed $n $(date +%T) $(tail -n 1 /tmp/error)"; fi
+  if curl -sSfk -m 10 -o /dev/null -X PUT -d "$n" --oauth2-bearer "$TOKEN" \\
+    "https://$BITACORA_SERVICE_HOST:5000/v1/kv/w/$n" 2>/tmp/error
+  then echo "ok $n"; else echo "failed $n $(date +%T) $(head -n 1 /tmp/error)"; fi
   sleep 0.1
 done
 """
@@ -137,11 +136,15 @@ def test_no_event_is_missed_while_the_datastore_fails(local):
             applying.communicate()
         if applying.returncode:
             local.wait(apply)
-    local.wait(f"test $(wc -l <watch.log) -ge {OBJECTS}")
+    stored = [one["metadata"] for one in local.get("-n events secrets")["items"]]
+    versions = {one["name"]: one["resourceVersion"] for one in stored}
+    local.wait(f"grep -q {max(versions.values(), key=int)} watch.log")
     local.kill("watch")
-    events = map(json.loads, (local.directory / "watch.log").read_text().splitlines())
-    seen = [(one["type"], one["object"]["metadata"].get("name")) for one in events]
-    assert sorted(seen) == sorted(("ADDED", name) for name in names)
+    lines = (local.directory / "watch.log").read_text().splitlines()
+    events = [(one["type"], one["object"]["metadata"]) for one in map(json.loads, lines)]
+    assert sorted(one["name"] for kind, one in events if kind == "ADDED") == sorted(names)
+    # A batch that was applied again has modified some objects.
+    assert {one["name"]: one["resourceVersion"] for _, one in events} == versions
 
 
 class Installation:
@@ -176,8 +179,8 @@ class Installation:
     def start_writer(self):
         token = self.sh("b token create writer --write w/").strip()
         self.writer_machine = self.machine("bitacora-0")
-        container = {"name": "writer", "image": "busybox:1.37", "command": ["sh", "-c", WRITER]}
-        container["env"] = [{"name": "TOKEN", "value": token}]
+        container = {"name": "writer", "image": "curlimages/curl:8.11.0"}
+        container |= {"command": ["sh", "-c", WRITER], "env": [{"name": "TOKEN", "value": token}]}
         metadata = {"name": "writer", "labels": {"bitacora-client": "true"}}
         spec = {"nodeName": self.writer_machine, "containers": [container]}
         pod = {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
