@@ -2,13 +2,16 @@
 
 use std::io;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_config::TimingConfig;
 use bitacora_os::process;
 use bitacora_state::State;
-use openraft::SnapshotPolicy;
+use futures_util::TryStreamExt;
+use openraft::storage::{RaftLogStorage, RaftStateMachine};
+use openraft::{RaftLogReader, SnapshotPolicy};
 
 use super::activity::RecentWrites;
 use super::election::heartbeat_stats::SentHeartbeats;
@@ -52,6 +55,8 @@ impl Raft {
         }
         let machine = StateMachine::new(snapshots.clone(), restored, context.clone());
         let log = LogStorage { wal, followers: followers.clone(), context: context.clone() };
+        let replayed = replay(log.clone(), machine.clone()).await;
+        replayed.map_err(|error| StartError::Raft(error.to_string()))?;
         let timing = &context.timing;
         let network = Network(NetworkContext {
             context: context.clone(),
@@ -85,6 +90,16 @@ impl Raft {
         raft.spawn_heartbeat_task();
         Ok(raft)
     }
+}
+
+/// Applies the entries that are known to be committed, as a stream. openraft would read 64 at a
+/// time, which may take a large part of a small node's memory.
+async fn replay(mut log: LogStorage, mut machine: StateMachine) -> io::Result<()> {
+    let next = machine.applied_state().await?.0.map_or(0, |applied| applied.index + 1);
+    let committed = log.read_committed().await?.filter(|committed| committed.index >= next);
+    let Some(committed) = committed else { return Ok(()) };
+    let entries = log.entries_stream(next..=committed.index).await;
+    machine.apply(pin!(entries.map_ok(|entry| (entry, None)))).await
 }
 
 /// Reads the newest snapshot. That may take long, so it does not run on the runtime's thread.
