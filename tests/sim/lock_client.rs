@@ -35,6 +35,8 @@ pub struct LockClient {
     clients: ClientContext,
     random: StdRng,
     slots: usize,
+    /// The node that gets all requests. `None`: each goes to a random one.
+    node: Option<usize>,
     /// All owners so far.
     owners: Arc<Mutex<Vec<Owner>>>,
 }
@@ -48,7 +50,13 @@ impl LockClient {
             for number in 0..=slots {
                 let salt = 0x6c6f_636b_0000 + (slots << 8 | number) as u64;
                 let random = StdRng::seed_from_u64(derive_seed(clients.plan.seed, salt));
-                all.push(Self { clients: clients.clone(), random, slots, owners: owners.clone() });
+                all.push(Self {
+                    clients: clients.clone(),
+                    random,
+                    slots,
+                    node: None,
+                    owners: owners.clone(),
+                });
             }
         }
         all
@@ -60,7 +68,10 @@ impl LockClient {
             if self.slots == 1 && self.random.random() {
                 self.campaign().await;
             } else if self.slots == 1 && self.random.random_ratio(1, 4) {
+                // Five calls to random nodes would hardly ever all succeed.
+                self.node = Some(self.random.random_range(0..self.clients.plan.nodes()));
                 self.lose_place_in_queue().await;
+                self.node = None;
             } else {
                 // Half of the time, the node chooses the lease.
                 let lease = if self.random.random() { self.grant().await } else { None };
@@ -142,7 +153,7 @@ impl LockClient {
             (json!({"name": name, "lease": waiter}), json!({"key": BASE64.encode(key)}));
         let random = StdRng::seed_from_u64(self.random.random());
         let mut other =
-            Self { clients: self.clients.clone(), random, slots: 1, owners: Arc::default() };
+            Self { clients: self.clients.clone(), random, owners: Arc::default(), ..*self };
         let delete = async {
             tokio::time::sleep(Duration::from_millis(200)).await;
             other.call_etcd("lock/unlock", &unlock).await
@@ -220,7 +231,7 @@ impl LockClient {
         path: &str,
         body: String,
     ) -> Option<(u16, Value)> {
-        let node = self.random.random_range(0..self.clients.plan.nodes());
+        let node = self.node.unwrap_or(self.random.random_range(0..self.clients.plan.nodes()));
         let request = Request::builder().method(method).uri(format!("{path}timeout=900ms"));
         let request = request.body(Bytes::from(body)).unwrap();
         let response = self.clients.send_once(node, request).await?;

@@ -214,6 +214,7 @@ fn parse_entry(line: &Value) -> Entry {
         "put" => {
             Some(Change::Put { key: text(line, "key"), value: text(line, "value"), condition })
         }
+        "delete" if text(line, "key").starts_with("lock-") => None,
         "delete" => Some(Change::Delete { key: text(line, "key"), condition }),
         "write" => {
             let pairs = line["pairs"].as_array().unwrap().iter();
