@@ -53,6 +53,7 @@ fn config_toml(config: &Config) -> String {
     let own = security.custom_certificate.as_ref();
     text("tls_cert", &path(own.map(|(certificate, _)| certificate)));
     text("tls_key", &path(own.map(|(_, key)| key)));
+    text("client_ca", &path(config.security.client_ca.as_ref()));
     text("insecure", security.insecure.as_str());
     text("backup_dir", config.backups.dir.as_ref().map_or("", |dir| dir.to_str().unwrap()));
     text("log_level", &config.telemetry.log_level);
@@ -127,7 +128,7 @@ fn any_value(name: &'static str) -> BoxedStrategy<String> {
             ]
             .boxed(),
             "join_as" => "voter|learner".boxed(),
-            "cluster_secret_file" | "tls_cert" | "tls_key" => "[a-z/]{0,4}".boxed(),
+            "cluster_secret_file" | "tls_cert" | "tls_key" | "client_ca" => "[a-z/]{0,4}".boxed(),
             "insecure" => "|clients|all".boxed(),
             "backup_dir" => "[a-z \"\\\\/é]{0,12}".boxed(),
             "data_dir" => "[a-z \"\\\\/é]{1,12}".boxed(),

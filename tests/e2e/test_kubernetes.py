@@ -316,6 +316,7 @@ def test_failover_needs_no_dns(installed):
         finally:
             block_dns("-D")
         installed.wait_for_voters(3)
+    assert "OOMKilled" not in installed.sh("k get pod bitacora-1 -o jsonpath={..lastState}")
 
 
 def test_power_off_a_machine(installed):
@@ -334,11 +335,15 @@ def test_power_off_a_machine(installed):
 
 
 def test_change_the_secret(installed):
-    scraped_ca = "k get secret bitacora -o jsonpath='{.data.ca\\.pem}' | base64 -d"
-    before = installed.sh(scraped_ca)
+    before = installed.sh("b secret admin-token")
     with installed.under_writes():
         installed.sh("rm -f cluster.secret\n" + guide("rotate add"))
-    assert before != installed.sh(scraped_ca) == installed.sh("b secret ca")
+    assert installed.sh("b secret admin-token") != before
+    # The CA that Prometheus gets verifies the nodes.
+    ca = installed.sh("k get secret bitacora -o jsonpath='{.data.ca\\.pem}' | base64 -d")
+    scrape = "curl -sSf --cacert /tmp/ca.pem --resolve bitacora:5000:$BITACORA_SERVICE_HOST"
+    scrape += " https://bitacora:5000/livez"
+    installed.sh(f"k exec -i writer -- sh -c 'cat >/tmp/ca.pem && {scrape}'", ca)
     assert "secret" not in installed.sh("b doctor")
 
 
