@@ -90,7 +90,7 @@ fn read_all(
     let mut map = OffsetIndex::default();
     let mut verdict = Verdict::Clean;
     for id in &listing.segments {
-        let loaded = LoadedSegment::read(disk, dir, *id, OpenMode::Read)?;
+        let loaded = LoadedSegment::read(disk, dir, *id, OpenMode::Read, Vec::new())?;
         let owner = (loaded.header.cluster, loaded.header.node);
         report.owner.get_or_insert(owner);
         let scanner = scanner.get_or_insert_with(|| LogScanner::new(owner.0, owner.1));

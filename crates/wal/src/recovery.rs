@@ -171,7 +171,8 @@ fn recover(
     let mut newest: Option<(LoadedSegment, SegmentScan)> = None;
     for id in ids {
         let is_last = Some(id) == ids.last();
-        let loaded = LoadedSegment::read(disk, dir, *id, OpenMode::Write)?;
+        let buffer = before.take().map(|(unneeded, _)| unneeded.bytes).unwrap_or_default();
+        let loaded = LoadedSegment::read(disk, dir, *id, OpenMode::Write, buffer)?;
         let scan = scanner.scan_segment(&loaded, is_last)?;
         map.push_segment(Segment::new(*id, loaded.file.clone()));
         scanner.changes.drain(..).for_each(|change: OffsetChange| map.apply(change));

@@ -7,10 +7,11 @@
 //! corruption if a later header in the file says that it was durable, or if the next segment
 //! continues after it. Otherwise it was never acknowledged, and it is cut off.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use bitacora_os::disk::{Disk, DiskFile, OpenMode, read_exact_at};
+use bitacora_os::disk::{Disk, DiskFile, OpenMode};
 use bitacora_types::{ClusterId, Index, RaftId};
 use bytes::Bytes;
 
@@ -60,20 +61,23 @@ pub(crate) struct LoadedSegment {
 }
 
 impl LoadedSegment {
+    /// Reads the file into `bytes`. The allocator is slow to return or reuse so large a buffer.
     pub(crate) fn read(
         disk: &dyn Disk,
         dir: &Path,
         id: u64,
         mode: OpenMode,
+        mut bytes: Vec<u8>,
     ) -> Result<Self, WalError> {
         let name = segment_name(id);
         let path = dir.join(&name);
         let file = disk.open(&path, mode).map_err(|e| WalError::io("open", &path, e))?;
-        let read = || {
-            let length = usize::try_from(file.len()?).unwrap_or(usize::MAX);
-            read_exact_at(&*file, 0, length)
+        let mut read = || {
+            bytes.resize(usize::try_from(file.len()?).unwrap_or(usize::MAX), 0);
+            let is_complete = file.read_at(&mut bytes, 0)? == bytes.len();
+            if is_complete { Ok(()) } else { Err(io::Error::from(io::ErrorKind::UnexpectedEof)) }
         };
-        let bytes = read().map_err(|e| WalError::io("read", &path, e))?;
+        read().map_err(|e| WalError::io("read", &path, e))?;
         let corrupt =
             |corruption| WalError::Corrupt { segment: id, offset: 0, index: None, corruption };
         let (header, header_crc) = match SegmentHeader::decode(&bytes) {
