@@ -415,11 +415,13 @@ fn a_fully_trimmed_log_is_empty_and_reports_its_next_index() {
     let mut last = 0;
     eventually("a snapshot covers the last entry", WAIT_TIMEOUT, || {
         let snapshot = at("bitacora_raft_snapshot_index");
-        // Do not write while a snapshot is due.
-        if last >= snapshot + 50 || (last > 0 && last == snapshot) {
-            return (last == snapshot).then_some(());
+        if last > 0 && last == snapshot {
+            return Some(());
         }
-        last = node.send(&put("/v1/kv/k", "v")).expect_status(200).field("index").as_u64()?;
+        // Stops when a snapshot is due.
+        while last < snapshot + 50 {
+            last = node.send(&put("/v1/kv/k", "v")).expect_status(200).field("index").as_u64()?;
+        }
         None
     });
     eventually("the log is empty", WAIT_TIMEOUT, || {
