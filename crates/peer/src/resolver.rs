@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - RE1 Once a name has been resolved, a DNS that fails or hangs delays a connection by at most
-//!   [`FRESH_WAIT`]. So an election needs no DNS.
+//!   `FRESH_WAIT`. So an election needs no DNS.
 //! - RE2 A name has at most one lookup at a time: each one occupies a thread.
 
 use std::collections::BTreeMap;
