@@ -31,12 +31,16 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotRespo
     let Call { app, encoding, .. } = call.clone();
     let transfer = Transfer::admit(&app, &call.access, &call.budget).await?;
     let deadline = call.deadline.min(Instant::now() + 2 * app.store.leader_lease());
-    match app.store.read_barrier(Consistency::Linearizable, deadline).await {
-        Ok(_) => {}
-        Err(error @ StoreError::Lagging { .. }) => return Err(error.into()),
-        Err(error) => {
-            tracing::warn!(event = "stale_snapshot", %error, "a snapshot may lack newer writes");
+    if let Err(error) = app.store.read_barrier(Consistency::Linearizable, deadline).await {
+        let is_leaderless = match error {
+            StoreError::NoLeader | StoreError::NoQuorum | StoreError::NotLeader => true,
+            StoreError::ReadTimeout { .. } => !app.store.is_fresh(Some(app.store.leader_lease())),
+            _ => false,
+        };
+        if !is_leaderless {
+            return Err(error.into());
         }
+        tracing::warn!(event = "stale_snapshot", %error, "a snapshot may lack newer writes");
     }
     call.access.revalidate(&app)?;
     let view = app.store.state_view(Consistency::Stale).value;

@@ -39,12 +39,10 @@ pub(super) async fn authenticate(
     }
     let credentials =
         require_private_connection(request).and_then(|()| parse_authorization(request.headers()));
-    let access = match credentials {
-        Ok(None) if app.auth.may_act_as_node(request.extensions()) => Ok(peer_access(request)),
-        Ok(None) if request.extensions().get::<PrincipalName>().is_some() => {
-            Ok(request.extensions().get().cloned().map_or(Access::Anonymous, Access::Certificate))
-        }
-        credentials => resolve_access(app, permission, credentials).await,
+    let access = match (credentials, request.extensions().get::<PrincipalName>()) {
+        (Ok(None), _) if app.auth.may_act_as_node(request.extensions()) => Ok(peer_access(request)),
+        (Ok(None), Some(name)) => Ok(Access::Certificate(name.clone())),
+        (credentials, _) => resolve_access(app, permission, credentials).await,
     };
     let access = match access {
         // A health check must not fail because of its token.
