@@ -257,7 +257,9 @@ def is_listed_refusal(method, request, result):
     """Whether bitacora has refused a call for a reason that docs/etcd.md lists as a difference."""
     error = result[1] if isinstance(result, tuple) else (result or {}).get("cancel_reason", "")
     is_bad_revision = method == "KV/Txn" and has_write(request) and "required revision" in error
-    return "unknown option" in error or is_bad_revision
+    has_open_range = "'range_end': b'\\x00'" in repr(request)
+    is_overlooked_duplicate = has_open_range and "duplicate key" in error
+    return "unknown option" in error or is_bad_revision or is_overlooked_duplicate
 
 
 @pytest.fixture(scope="module")

@@ -6,7 +6,6 @@ use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{self, HeaderMap, HeaderValue, Uri};
 use bitacora_admission::Budget;
-use bitacora_os::lock;
 use bitacora_state::command::txn::{TxnOpResult, TxnResult};
 use bitacora_state::command::{Command, Outcome};
 use bitacora_telemetry::TraceContext;
@@ -189,8 +188,11 @@ impl Call {
         let Receipt { position, outcome, revision, previous_revision, .. } =
             count(write::submit(app, (command, self.body.len()), &options, None).await)?;
         if app.store.next_index() <= position.index {
-            let mut newest = lock(&app.caches.forwarded_write);
-            *newest = Some((position.index, Instant::now())).max(*newest);
+            // An etcd member applies a write before it responds, so clients expect it in the
+            // watches and serializable reads of this node. A node that lags gives up soon.
+            let left = deadline.saturating_duration_since(Instant::now());
+            let limit = Instant::now() + app.store.timing().election_timeout_max.min(left / 2);
+            let _ = app.store.wait_until_applied(position.index, limit).await;
         }
         let written = Written {
             result: to_txn_result(outcome),
@@ -212,15 +214,6 @@ impl Call {
         let (written, headers) = self.write(WriteOp::Write, command).await?;
         Ok(Reply::Local { message: format(written)?, headers, budget: None })
     }
-}
-
-/// Waits until this node has applied the writes that it has acknowledged. An etcd member does that
-/// before it responds, so clients expect their writes in its watches and serializable reads. A node
-/// that lags or is partitioned gives up soon.
-pub(super) async fn wait_for_forwarded_writes(app: &App) {
-    let Some((index, acknowledged)) = *lock(&app.caches.forwarded_write) else { return };
-    let deadline = acknowledged + app.store.timing().election_timeout_max;
-    let _ = app.store.wait_until_applied(index, deadline).await;
 }
 
 /// Whether the client prefers an error to a node without a leader: Go's `WithRequireLeader`.

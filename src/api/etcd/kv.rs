@@ -10,7 +10,7 @@ use bitacora_types::Index;
 use tokio::time::Instant;
 
 use super::budget::{self, ResponseBudget};
-use super::call::{Call, Written, header, wait_for_forwarded_writes};
+use super::call::{Call, Written, header};
 use super::errors::{COMPACTED, FUTURE_REVISION};
 use super::large_range::LargeRange;
 use super::proto::{
@@ -93,9 +93,7 @@ async fn with_fresh_state<T: Send + 'static>(
     find: impl FnOnce(&StateView, ResponseBudget) -> Result<T, Status> + Send + 'static,
 ) -> Result<ReadOutput<T>, Status> {
     check_rights(call, ranges)?;
-    if consistency == Consistency::Stale {
-        wait_for_forwarded_writes(&call.app).await;
-    } else {
+    if consistency != Consistency::Stale {
         call.read_barrier().await?;
     }
     let read = move |store: &Store, budget| {

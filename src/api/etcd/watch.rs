@@ -60,7 +60,6 @@ pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status
             return Err(ApiError::new(ErrorCode::BadRequest, detail).into());
         };
         let mut watches = WatchStream::new(app.clone(), (call.access, call.budget), encoding, None);
-        call::wait_for_forwarded_writes(&app).await;
         let created = watches.create(request, &mut subscriber)?;
         (watches, Some(encoding.encode_stream_item(&created)))
     };
@@ -308,9 +307,6 @@ impl Feed for WatchStream {
     }
 
     async fn respond(&mut self, subscriber: &mut Subscriber) -> Result<Option<Bytes>, StoreError> {
-        if self.request.is_some() {
-            call::wait_for_forwarded_writes(&self.app).await;
-        }
         let response = match self.request.take() {
             Some(request) => match self.serve(request, subscriber) {
                 // Clients give up a refused watch, but resume all watches of a stream that fails.
