@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use bitacora_state::command::txn::{Condition, Field, KeyRange, Operand, Relation, Txn, TxnOp};
 use bitacora_state::command::{
     Command, DecodeError, Expiry, Format, NewToken, Operation, Precondition, Principal, Proposal,
-    TokenChange, TokenRemovalReason, UnsupportedFormat, decode_proposal, encode_proposal,
+    TokenChange, TokenExpiry, UnsupportedFormat, decode_proposal, encode_proposal,
 };
 use bitacora_state::{State, snapshot};
 use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Rights, Term, TokenId, Value};
@@ -147,11 +147,18 @@ fn golden_tokens() -> Vec<(&'static str, Proposal)> {
         admin: false,
     };
     let (name, hash) = (principal.name.as_str().parse().unwrap(), [7; 32]);
-    let new = NewToken { id, name, hash, rights, expires_unix_ms: 1_773_776_000_123 };
-    let end = TokenChange::Remove { id: TokenId::new(1), reason: TokenRemovalReason::Expired };
+    let expiry = TokenExpiry { ttl_ms: 7_776_000_000, unix_ms: 1_773_776_000_123 };
+    let new = NewToken { id, name, hash, rights, expiry };
+    let successor = Box::new(NewToken { id: TokenId::new(2), ..new.clone() });
+    let rotate = TokenChange::Rotate { old: id, old_expiry: expiry, new: successor };
+    let expire = TokenChange::Expire { id: TokenId::new(1), expires_unix_ms: expiry.unix_ms };
+    let change = |change| proposal(Command::Token(change));
     vec![
-        ("proposal-create-token.bin", proposal(Command::Token(TokenChange::Create(new)))),
-        ("proposal-end-token.bin", proposal(Command::Token(end))),
+        ("proposal-create-token.bin", change(TokenChange::Create(new))),
+        ("proposal-renew-token.bin", change(TokenChange::Renew { id, expiry })),
+        ("proposal-rotate-token.bin", change(rotate)),
+        ("proposal-revoke-token.bin", change(TokenChange::Revoke { name: "old".parse().unwrap() })),
+        ("proposal-expire-token.bin", change(expire)),
         (
             "proposal-by-token.bin",
             Proposal { principal: Some(principal), ..put(Precondition::None) },
@@ -235,8 +242,8 @@ fn snapshots_match_the_golden_files() {
 
 #[test]
 fn the_state_hash_does_not_change() {
-    assert_eq!(State::new().current().hash().to_string(), "12f7c83dcecb5b366389a4f3553818ba");
-    assert_eq!(golden_state().current().hash().to_string(), "9670d85d5de018f9893d8a928d7889f9");
+    assert_eq!(State::new().current().hash().to_string(), "fff4642da7a7fffaf2a49b8a29e8f9fd");
+    assert_eq!(golden_state().current().hash().to_string(), "7ac0dd0cb4a188f6843be0f330b3ec6a");
 }
 
 #[test]
@@ -251,10 +258,10 @@ fn decode_errors_identify_the_invalid_field() {
     assert_eq!(decode(&|bytes| bytes[1] = 99), DecodeError::UnknownKind(99));
     assert_eq!(decode(&|bytes| bytes[17] = 4), DecodeError::UnknownPrecondition(4));
     assert_eq!(decode(&|bytes| bytes.push(0)), DecodeError::TrailingBytes(1));
-    let newer = decode(&|bytes| bytes[0] = 9).to_string();
+    let newer = decode(&|bytes| bytes[0] = 10).to_string();
     assert_eq!(
         newer,
-        "the log has format 9, but this release reads only formats up to 8. Use a newer release"
+        "the log has format 10, but this release reads only formats up to 9. Use a newer release"
     );
 }
 
@@ -349,7 +356,7 @@ proptest! {
 
     #[test]
     fn arbitrary_bytes_never_panic(
-        bytes in vec(any::<u8>(), 0..200), kind in 0_u8..13,
+        bytes in vec(any::<u8>(), 0..200), kind in 0_u8..17,
     ) {
         let _ = decode_proposal(&bytes);
         let version = Format::OLDEST.get();

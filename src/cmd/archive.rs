@@ -1,11 +1,12 @@
 //! Reads what `restore` and `backup verify` take: a backup, or a snapshot of etcd.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, BufReader, Cursor, IsTerminal, Read};
 use std::path::Path;
 
 use bitacora_cli::error::CliError;
 use bitacora_cli::output;
+use bitacora_cli::progress::Progress;
 use bitacora_consensus::archive::backup::{self, BackupError, SnapshotError, VerifiedBackup};
 use bitacora_etcd_snapshot::{self as etcd, Import};
 use bitacora_state::State;
@@ -34,7 +35,9 @@ impl Archive {
             .read_to_end(&mut start)
             .map_err(failed)?;
         if !etcd::has_signature(&start) {
-            return read_backup(path, start.as_slice().chain(reader)).map(Self::Backup);
+            let metadata = file.as_ref().and_then(|it| it.metadata().ok());
+            let length = metadata.filter(Metadata::is_file).map(|it| it.len());
+            return read_backup(path, start.as_slice().chain(reader), length).map(Self::Backup);
         }
         let imported = match file.as_ref().filter(|it| it.metadata().is_ok_and(|it| it.is_file())) {
             Some(file) => etcd::import(file),
@@ -62,7 +65,12 @@ impl Archive {
 }
 
 /// Reads and checks a backup that comes from the file at `path`.
-pub(super) fn read_backup(path: &Path, reader: impl Read) -> Result<VerifiedBackup, CliError> {
+pub(super) fn read_backup(
+    path: &Path,
+    reader: impl Read,
+    length: Option<u64>,
+) -> Result<VerifiedBackup, CliError> {
+    let reader = Progress::bytes("verifying", length).wrap_read(reader);
     backup::read_and_verify(BufReader::with_capacity(1 << 20, reader)).map_err(
         |error| match error {
             error if error.is_corruption() => corrupt(path, &error),

@@ -5,24 +5,26 @@
 
 use std::fs::{self, File};
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::{Exit, run_until_signal};
 use bitacora_cli::options::ClientArgs;
-use bitacora_cli::output::{self, OutputFormat, or_dash};
+use bitacora_cli::output::{self, OutputFormat};
+use bitacora_cli::progress::Progress;
 use bitacora_client::tools::Download;
 use bitacora_client::{Error, Method, Request};
-use bitacora_consensus::archive::backup::VerifiedBackup;
+use bitacora_consensus::archive::backup::{Backup, VerifiedBackup};
+use bitacora_consensus::identity;
 use bitacora_etcd_snapshot::Import;
+use bitacora_os::Os;
 use bitacora_os::disk::{Disk, SystemDisk};
-use tokio::time::Instant;
+use bytes::Bytes;
 
 use super::archive::{Archive, describe_import, display_name, is_stdio, read_backup};
-
-/// The interval between progress lines.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+use super::check::lock_data_dir;
+use crate::node::LOG_DIR;
 
 /// `bitacora backup`.
 #[derive(Debug, clap::Args)]
@@ -39,6 +41,9 @@ pub struct BackupArgs {
     /// Allow a backup from a node that has no contact with a leader. Recent writes may be missing
     #[arg(long)]
     stale: bool,
+    /// Read the data directory of a stopped node instead of asking a running one
+    #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["stale", "curl"])]
+    data_dir: Option<PathBuf>,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -70,7 +75,7 @@ pub async fn backup(args: BackupArgs) -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
-/// Downloads a backup from a node.
+/// Saves a backup of a running or a stopped node.
 async fn save(args: &BackupArgs, file: &Path) -> Result<Exit, CliError> {
     let request = Request::new(Method::GET, "/v1/backup")
         .query("consistency", args.stale.then_some("stale"))
@@ -78,26 +83,32 @@ async fn save(args: &BackupArgs, file: &Path) -> Result<Exit, CliError> {
     if let Some(exit) = args.client.print_curl_if_requested(&request)? {
         return Ok(exit);
     }
-    if is_stdio(file) {
-        let mut download = start_download(args, &request).await?;
-        copy_download(&mut download, &mut std::io::stdout().lock(), "stdout").await?;
-        return Ok(Exit::Ok);
-    }
-    if !args.force && fs::symlink_metadata(file).is_ok() {
+    if !is_stdio(file) && !args.force && fs::symlink_metadata(file).is_ok() {
         let file = file.display();
         return Err(CliError::Other(format!("{file} already exists; --force replaces it")));
     }
+    let source = match &args.data_dir {
+        Some(dir) => Source::Files(Box::new(read_data_dir(dir)?)),
+        None => Source::Node(Box::new(start_download(args, &request).await?)),
+    };
+    if is_stdio(file) {
+        source.copy_to(&mut std::io::stdout().lock(), "stdout").await?;
+        return Ok(Exit::Ok);
+    }
     let temporary = TempFile::beside(file);
-    let mut download = start_download(args, &request).await?;
     let name = temporary.0.display().to_string();
     let failed = |error| CliError::io(format!("cannot write {name}"), error);
-    let mut written = File::create(&temporary.0).map_err(failed)?;
-    copy_download(&mut download, &mut written, &name).await?;
+    // Only its owner may read a backup.
+    let mut options = File::options();
+    let created = options.write(true).create(true).truncate(true).mode(0o600).open(&temporary.0);
+    let mut written = created.map_err(failed)?;
+    source.copy_to(&mut written, &name).await?;
     written.sync_all().map_err(failed)?;
     let written = File::open(&temporary.0).map_err(failed)?;
-    let contents = read_backup(&temporary.0, written).map_err(|failure| match failure {
-        CliError::CorruptBackup { reason: why, .. } => {
-            CliError::Other(format!("{} sent a backup that is not valid: {why}", download.url))
+    let length = written.metadata().ok().map(|it| it.len());
+    let contents = read_backup(&temporary.0, written, length).map_err(|failure| match failure {
+        CliError::CorruptBackup { reason, .. } => {
+            CliError::Other(format!("the node sent a backup that is not valid: {reason}"))
         }
         failure => failure,
     })?;
@@ -107,7 +118,7 @@ async fn save(args: &BackupArgs, file: &Path) -> Result<Exit, CliError> {
     if !contents.header.current {
         output::print_stderr(
             "bitacora: warning: this node had no contact with a majority: the backup may lack \
-             newer writes",
+             newer writes that other nodes have",
         );
     }
     Ok(Exit::Ok)
@@ -126,28 +137,46 @@ async fn start_download(args: &BackupArgs, request: &Request) -> Result<Download
     opened
 }
 
-/// Copies the download to `to` and prints the progress.
-async fn copy_download(
-    download: &mut Download,
-    to: &mut impl Write,
-    name: &str,
-) -> Result<(), CliError> {
-    let mut received = 0_u64;
-    let mut last_progress = Instant::now();
-    while let Some(chunk) = download.next_chunk().await? {
-        to.write_all(&chunk).map_err(|e| CliError::io(format!("cannot write {name}"), e))?;
-        received = received.saturating_add(chunk.len() as u64);
-        if last_progress.elapsed() >= PROGRESS_INTERVAL {
-            last_progress = Instant::now();
-            let total = or_dash(download.length.map(mib));
-            output::print_stderr(&format!("received {} of {total} MiB", mib(received)));
-        }
-    }
-    to.flush().map_err(|error| CliError::io(format!("cannot write {name}"), error))
+fn read_data_dir(dir: &Path) -> Result<Backup, CliError> {
+    let (os, _lock, name) = (Os::system(), lock_data_dir(dir)?, dir.display());
+    let failed = |error: &dyn std::fmt::Display| {
+        CliError::Other(format!("cannot read {name}: {error}. `bitacora check {name}` shows more"))
+    };
+    let empty = || CliError::Other(format!("{name} has no data: its node never had an entry"));
+    let identity = identity::load(&*os.disk, dir).map_err(|error| failed(&error))?;
+    output::print_stderr(&format!("reading the snapshot and the log in {name}"));
+    let backup = Backup::from_files(&os, &identity.ok_or_else(empty)?, dir, &dir.join(LOG_DIR));
+    backup.map_err(|error| failed(&error))?.ok_or_else(empty)
 }
 
-const fn mib(bytes: u64) -> u64 {
-    bytes >> 20
+/// Where the bytes of a backup come from.
+enum Source {
+    Node(Box<Download>),
+    Files(Box<Backup>),
+}
+
+impl Source {
+    async fn copy_to(self, to: &mut impl Write, name: &str) -> Result<(), CliError> {
+        let failed = |error| CliError::io(format!("cannot write {name}"), error);
+        let length = match &self {
+            Self::Node(download) => download.length,
+            Self::Files(backup) => Some(backup.encoded_len()),
+        };
+        let mut progress = Progress::bytes("saving", length);
+        let mut write = |chunk: Bytes| {
+            progress.advance(chunk.len());
+            to.write_all(&chunk).map_err(failed)
+        };
+        match self {
+            Self::Node(mut download) => {
+                while let Some(chunk) = download.next_chunk().await? {
+                    write(chunk)?;
+                }
+            }
+            Self::Files(backup) => backup.chunks().try_for_each(write)?,
+        }
+        to.flush().map_err(failed)
+    }
 }
 
 /// A temporary file. It is removed, unless it was renamed before.

@@ -53,33 +53,36 @@ impl CheckResult {
     }
 }
 
-/// Verifies a data directory.
-pub fn check(args: &CheckArgs) -> Result<Exit, CliError> {
-    let disk = SystemDisk;
-    let read_error = |error| CliError::io("cannot read the data directory", error);
-    let names = disk.list(&args.dir).map_err(read_error)?;
-    if names.iter().any(|name| name == LOCK_FILE) {
-        match disk.lock(&args.dir.join(LOCK_FILE)) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                let why = "a running node uses this directory; stop it first";
-                return Err(CliError::Other(why.to_owned()));
-            }
-            // On a disk that is mounted read-only, nothing can change the files.
-            Err(error) if error.kind() != io::ErrorKind::ReadOnlyFilesystem => {
-                return Err(CliError::io("cannot lock the data directory", error));
-            }
-            Ok(_) | Err(_) => {}
-        }
-    }
+/// Locks the data directory of a stopped node, so that no node starts while it is read.
+pub(super) fn lock_data_dir(dir: &Path) -> Result<Option<Box<dyn Send + Sync>>, CliError> {
+    let read_error = |error| CliError::io(format!("cannot read {}", dir.display()), error);
+    let names = SystemDisk.list(dir).map_err(read_error)?;
     let is_node_file =
         |name: &String| [LOCK_FILE, LOG_DIR, identity::FILE_NAME].contains(&name.as_str());
     if !names.iter().any(is_node_file) {
         return Err(CliError::Other(format!(
             "{} is not the data directory of a node; the directories of `bitacora up` contain one \
              for each node, such as node1",
-            args.dir.display()
+            dir.display()
         )));
     }
+    if !names.iter().any(|name| name == LOCK_FILE) {
+        return Ok(None);
+    }
+    match SystemDisk.lock(&dir.join(LOCK_FILE)) {
+        Ok(lock) => Ok(Some(lock)),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            Err(CliError::Other("a running node uses this directory; stop it first".to_owned()))
+        }
+        // On a disk that is mounted read-only, nothing can change the files.
+        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => Ok(None),
+        Err(error) => Err(CliError::io("cannot lock the data directory", error)),
+    }
+}
+
+/// Verifies a data directory.
+pub fn check(args: &CheckArgs) -> Result<Exit, CliError> {
+    let (disk, _lock) = (SystemDisk, lock_data_dir(&args.dir)?);
     let parts = [
         check_identity(&disk, &args.dir)?,
         check_snapshot(&disk, &args.dir),

@@ -5,6 +5,7 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use bitacora_cli::curl::shell_quote;
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
 use bitacora_cli::options::parse_url;
@@ -16,6 +17,7 @@ use bitacora_consensus::error::{StartError, WalError};
 use bitacora_consensus::identity::{Identity, IdentityError};
 use bitacora_os::Os;
 use bitacora_os::disk::is_disk_failure;
+use bitacora_state::StateView;
 use bitacora_types::{Index, NodeName, NodeUrl};
 use serde_json::json;
 
@@ -41,6 +43,9 @@ pub struct RestoreArgs {
         long, value_name = "URL", default_value = "http://127.0.0.1:5000", value_parser = parse_url
     )]
     advertise: NodeUrl,
+    /// Leave out the tokens of the old cluster
+    #[arg(long)]
+    drop_tokens: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     output: OutputFormat,
@@ -75,7 +80,11 @@ pub fn restore(args: &RestoreArgs) -> Result<Exit, CliError> {
         url: args.advertise.clone(),
         index,
     };
-    let identity = match restore::restore(&os, archive.state(), &target) {
+    let mut state = archive.state().clone();
+    if args.drop_tokens {
+        state.drop_tokens();
+    }
+    let identity = match restore::restore(&os, &state, &target) {
         Ok(identity) => identity,
         Err(error) => {
             let why = format!("cannot restore into {dir}: {error}. Empty it before you try again");
@@ -109,39 +118,77 @@ fn print_result(args: &RestoreArgs, archive: &Archive, identity: &Identity, inde
         }
     };
     if args.output == OutputFormat::Json {
+        let tokens = view.tokens().filter(|_| !args.drop_tokens);
+        let tokens: Vec<_> = tokens.map(|(_, token)| token.name.as_str()).collect();
         let document = json!({
             "node": name.as_str(), "data_dir": dir.to_string(), "url": url.as_str(),
             "cluster_id": identity.cluster.to_string(), field: details,
-            "keys": keys, "index": last, "restored_index": index.get(),
+            "keys": keys, "index": last, "restored_index": index.get(), "tokens": tokens,
         });
         output::print_line(&document.to_string());
         return;
     }
-    let listen = listen_address(url);
-    let secret = if url.is_loopback() { "" } else { " --cluster-secret-file cluster.secret" };
-    let first_step = if secret.is_empty() {
-        ""
-    } else {
-        "Unless you have a cluster secret, create one, and copy it to the other nodes:\n\
-         \x20 bitacora secret new --file cluster.secret\n"
-    };
     output::print_message(&format!(
         "restored {keys} keys as of index {last} into {dir}: node {name} of the new cluster {}\n\
          {origin}\n\
          New entries follow index {index}, above all that the old cluster can have used.\n\
-         \n\
-         {first_step}\
-         Start this node, with your other options:\n\
-         \x20 bitacora serve --node-id {name} --data-dir {dir} --advertise {url} \
-         --listen {listen}{secret}\n\
-         Then start each other node with an empty data directory:\n\
-         \x20 BITACORA_JOIN={url} bitacora serve --node-id NAME --data-dir DIRECTORY \
-         --advertise URL --listen ADDRESS:PORT{secret}\n\
-         \n\
-         Or, if the data directory is called DIR/node1, start three nodes on this machine:\n\
-         \x20 bitacora up --data-dir DIR",
+         {}\n{}",
         identity.cluster,
+        describe_tokens(view, args.drop_tokens),
+        next_steps(args, view.tokens_len() > 0),
     ));
+}
+
+fn describe_tokens(view: &StateView, are_dropped: bool) -> String {
+    let count = view.tokens_len();
+    if count == 0 {
+        return String::new();
+    }
+    if are_dropped {
+        return format!("\nThe {count} tokens of the backup are left out: create new ones.\n");
+    }
+    let rows: Vec<_> = (view.tokens())
+        .map(|(_, token)| vec![token.name.to_string(), output::format_utc(token.expiry.unix_ms)])
+        .collect();
+    format!(
+        "\nThese tokens are restored:\n{}\n\
+         Warning: a token that was revoked or rotated after the backup is valid again. Revoke it \
+         again, or restore with --drop-tokens.\n",
+        output::format_table(&["NAME", "EXPIRES"], &rows)
+    )
+}
+
+/// Commands that work as they are printed. A cluster that had tokens must not start without a
+/// secret.
+fn next_steps(args: &RestoreArgs, had_tokens: bool) -> String {
+    let RestoreArgs { data_dir, node_id: name, advertise: url, .. } = args;
+    let (dir, listen) = (shell_quote(&data_dir.to_string_lossy()), listen_address(url));
+    let listen = shell_quote(&listen);
+    let serve = format!(
+        "bitacora serve --node-id {name} --data-dir {dir} --advertise {} --listen {listen}",
+        shell_quote(url.as_str())
+    );
+    let others =
+        format!("Then start each other node with an empty data directory and --join {url}");
+    if had_tokens || !url.is_loopback() {
+        return format!(
+            "Start this node with your usual options, such as its systemd unit. With the old \
+             cluster secret, clients keep their CA certificate. To start it here, with the secret \
+             in cluster.secret or else a new one:\n  \
+             bitacora secret new --file cluster.secret\n  \
+             {serve} --cluster-secret-file cluster.secret\n{others}"
+        );
+    }
+    let steps = format!("Start this node:\n  {serve}\n{others}");
+    let port = url.authority().strip_prefix("127.0.0.1:");
+    let is_node1 = name.as_str() == "node1" && data_dir.ends_with("node1");
+    let parent = data_dir.parent().filter(|parent| is_node1 && *parent != Path::new(""));
+    let Some((parent, port)) = parent.zip(port) else { return steps };
+    format!(
+        "{steps}\nOr start three nodes on this machine:\n  bitacora up --data-dir {} --base-port \
+         {port}",
+        shell_quote(&parent.to_string_lossy())
+    )
 }
 
 /// The listen address for a URL: all interfaces, unless the URL is local.

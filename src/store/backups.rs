@@ -10,6 +10,7 @@ use bitacora_config::BackupConfig;
 use bitacora_os::disk::{self, Disk};
 use bitacora_tasks::{OnError, Tasks};
 use bitacora_telemetry::metrics::{OkOrError, SnapshotOp};
+use bitacora_types::whole_ms;
 use tokio::time::{Instant, timeout};
 
 use super::{Role, Store};
@@ -60,7 +61,10 @@ impl BackupScheduler {
         loop {
             // Cancel-safe: `written` is polled again.
             match timeout(BACKUP_TIMEOUT, written.as_mut()).await {
-                Ok(Ok(Ok(time_until_due))) => return time_until_due,
+                Ok(Ok(Ok(time_until_due))) => {
+                    self.record_age(self.config.interval.saturating_sub(time_until_due));
+                    return time_until_due;
+                }
                 Ok(Ok(Err(error))) => self.record_failure(&error),
                 Ok(Err(failure)) => self.record_failure(&failure),
                 Err(late) => {
@@ -70,6 +74,11 @@ impl BackupScheduler {
             }
             return RETRY_DELAY;
         }
+    }
+
+    fn record_age(&self, age: Duration) {
+        let unix_ms = self.store.wall_unix_ms().saturating_sub(whole_ms(age));
+        self.store.inner.metrics.state.backup_timestamp.set_unix_ms(unix_ms);
     }
 
     fn record_failure(&self, error: &dyn std::fmt::Display) {

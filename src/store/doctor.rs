@@ -22,7 +22,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::options::Options;
-pub use self::security::Security;
+pub use self::security::{ExpiringToken, Security};
 
 use super::{ClusterHealth, Liveness, Member, MemberStatus, SnapshotProgress, SpaceLevel};
 
@@ -205,6 +205,7 @@ const CLUSTER_CHECKS: &[fn(&DiagnosisInput<'_>) -> Option<Finding>] = &[
     options::timing_mismatch,
     security::unauthenticated_access,
     security::unfinished_secret_rotation,
+    security::expiring_tokens,
 ];
 
 /// Derives the findings about the cluster with this id. `leader` is `None` if no leader has a
@@ -351,12 +352,11 @@ fn recovery_advice(cluster: &str, members: &[MemberReport]) -> String {
     let newest =
         left.max_by_key(|(_, report)| (report.lost_entries.is_none(), report.applied_index));
     let Some((MemberReport { member, .. }, _)) = newest else {
-        return "restore your last backup: `bitacora restore FILE --data-dir NEW-DIRECTORY/node1`"
-            .into();
+        return "restore your last backup, as docs/backup.md describes".into();
     };
     format!(
         "save the data of {}: `bitacora backup state.bitacora --stale --url {}`. Then stop all \
-         nodes and run `bitacora restore state.bitacora --data-dir NEW-DIRECTORY/node1`, which \
+         nodes and run `bitacora restore state.bitacora --data-dir restored/node1`, which \
          prints the next steps. The last writes may be missing",
         member.name, member.client_url
     )
@@ -745,7 +745,7 @@ mod tests {
         let next = &diagnosis(&members).findings[0].next;
         let backup = "`bitacora backup state.bitacora --stale --url http://n2:5000`";
         assert!(next.contains(backup), "{next}");
-        let restore = "`bitacora restore state.bitacora --data-dir NEW-DIRECTORY/node1`";
+        let restore = "`bitacora restore state.bitacora --data-dir restored/node1`";
         assert!(next.contains(restore), "{next}");
     }
 

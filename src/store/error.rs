@@ -256,8 +256,8 @@ pub enum StoreError {
     )]
     LogTrimmed { first: Index },
     #[error(
-        "the changes before index {first} are no longer kept. Read the current keys instead; a \
-         watch with state=true sends them first"
+        "the changes before index {first} are no longer kept. Read at a later index, or the \
+         current keys; a watch with state=true sends them first"
     )]
     ChangesForgotten { first: Index },
     /// A bug or a failing disk.

@@ -44,7 +44,7 @@ pub use self::members::{
     ChangeError, ChangePlan, ClusterHealth, InviteError, Liveness, MemberStatus, MembershipChange,
     TransferError,
 };
-pub use self::read::{Consistency, ListPage, LogPage, ReadOutput};
+pub use self::read::{Consistency, ListPage, ListQuery, LogPage, ReadOutput};
 pub use self::retained::RetainedValues;
 pub use self::subscriptions::{Subscriber, SubscriptionId, Topic};
 pub use self::write::{Acks, Receipt, VoterAck, WriteOptions, rejection_error};

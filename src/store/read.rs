@@ -1,12 +1,13 @@
 //! Reads of keys and of the log, with the consistency that the client requests.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bitacora_consensus::error::{BarrierError, ReadLogError, WalError};
 use bitacora_state::command::Outcome;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_state::{KeyChange, Owner, StateView};
-use bitacora_types::{Index, Key, KeyEntry, Position, Term, WriteId};
+use bitacora_types::{Index, Key, KeyEntry, LeaseId, Position, Term, WriteId};
 use tokio::sync::watch;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
@@ -60,11 +61,38 @@ impl<T> ReadOutput<T> {
     }
 }
 
+/// Which keys to list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ListQuery {
+    /// The keys.
+    pub keys: KeyRange,
+    /// The maximum number of keys and folders.
+    pub limit: usize,
+    /// Keys with a slash after so many bytes are counted in folders, and not listed. This scans
+    /// all of them.
+    pub folders_after: Option<usize>,
+    /// Lists the keys as they were after this entry, which must be applied here.
+    pub at: Option<Index>,
+}
+
+impl ListQuery {
+    /// The prefix of the folder of a key, with its slash.
+    fn folder<'a>(&self, key: &'a Key) -> Option<&'a [u8]> {
+        let start = self.folders_after?;
+        let slash = memchr::memchr(b'/', key.as_bytes().get(start..)?)?;
+        key.as_bytes().get(..=start + slash)
+    }
+}
+
 /// A page of keys, in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListPage {
     /// The keys and their entries.
     pub items: Vec<(Key, KeyEntry)>,
+    /// The TTL in milliseconds of each lease of these keys.
+    pub ttls_ms: BTreeMap<LeaseId, u64>,
+    /// The prefix of each folder, and the number of its keys.
+    pub folders: Vec<(Vec<u8>, u64)>,
     /// The first key of the next page; `None` on the last page.
     pub next: Option<Key>,
     /// The state's revision, if it is the current state.
@@ -100,16 +128,29 @@ fn read_index(round: Result<Result<Index, BarrierError>, Elapsed>) -> Result<Ind
     })
 }
 
-fn page<'a>(keys: impl Iterator<Item = (&'a Key, &'a KeyEntry)>, limit: usize) -> ListPage {
+fn page<'a>(
+    view: &StateView,
+    keys: impl Iterator<Item = (&'a Key, &'a KeyEntry)>,
+    query: &ListQuery,
+) -> ListPage {
     let mut page = ListPage::default();
     let mut bytes = 0_usize;
     for (key, entry) in keys {
-        if page.items.len() >= limit || bytes >= PAGE_MAX_BYTES {
+        let folder = query.folder(key);
+        if let Some((prefix, count)) = page.folders.last_mut()
+            && folder == Some(prefix.as_slice())
+        {
+            *count += 1;
+        } else if page.items.len() + page.folders.len() >= query.limit || bytes >= PAGE_MAX_BYTES {
             page.next = Some(key.clone());
             break;
+        } else if let Some(prefix) = folder {
+            page.folders.push((prefix.to_vec(), 1));
+        } else {
+            bytes += entry.value().as_bytes().len();
+            page.ttls_ms.extend(entry.metadata().lease.zip(view.lease_ttl_ms(key, entry)));
+            page.items.push((key.clone(), entry.clone()));
         }
-        bytes += entry.value().as_bytes().len();
-        page.items.push((key.clone(), entry.clone()));
     }
     page
 }
@@ -216,32 +257,38 @@ impl Store {
         self.inner.consensus.raft.with_state(found)
     }
 
-    /// Lists at most `limit` keys in order. Call [`Store::read_barrier`] first.
-    pub fn list(
-        &self,
-        keys: &KeyRange,
-        limit: usize,
-        consistency: Consistency,
-    ) -> ReadOutput<ListPage> {
-        let list = |view: StateView| {
-            let revision = Some(view.revision());
-            ListPage { revision, ..page(view.range(keys), limit) }
-        };
-        self.state_view(consistency).map(list)
-    }
-
-    /// Lists keys of a range as they were after the entry `at`, which must be applied here.
+    /// Lists keys in order. Call [`Store::read_barrier`] first.
     ///
     /// # Errors
     /// [`StoreError::ChangesForgotten`].
-    pub fn list_at(
+    pub fn list(
         &self,
-        keys: &KeyRange,
-        limit: usize,
-        at: Index,
-    ) -> Result<ListPage, StoreError> {
+        query: &ListQuery,
+        consistency: Consistency,
+    ) -> Result<ReadOutput<ListPage>, StoreError> {
+        let Some(at) = query.at else {
+            return Ok(self.state_view(consistency).map(|view| ListPage {
+                revision: Some(view.revision()),
+                ..page(&view, view.range(&query.keys), query)
+            }));
+        };
         let view = self.inner.consensus.raft.view();
-        Ok(page(view.range_at(at, keys)?, limit))
+        let value = page(&view, view.range_at(at, &query.keys)?, query);
+        Ok(ReadOutput { value, index: Some(at), staleness: None })
+    }
+
+    /// An index at which the keys were as at this time. Call [`Store::read_barrier`] first.
+    ///
+    /// # Errors
+    /// [`StoreError::ChangesForgotten`].
+    pub fn index_at(&self, unix_ms: u64) -> Result<Index, StoreError> {
+        Ok(self.with_state(|state| state.index_at(unix_ms))?)
+    }
+
+    /// The index of the first of the newest `count` entries; `None` if the log has no more.
+    pub fn log_tail_start(&self, count: u64) -> Option<Index> {
+        let start = Index::new(self.next_index().get().saturating_sub(count));
+        (start > self.inner.consensus.raft.log_start()).then_some(start)
     }
 
     /// The current state, which later writes do not change. Call [`Store::read_barrier`] first.

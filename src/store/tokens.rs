@@ -1,4 +1,4 @@
-//! Tokens: finds them, creates and revokes them, and removes them when they expire.
+//! Tokens: finds and changes them, and removes them when they expire.
 //!
 //! A token expires by an entry that the leader proposes. So it expires at one position in the log,
 //! on all nodes and for all streams, and no clock decides what an entry does.
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bitacora_consensus::error::ProposeError;
 use bitacora_state::command::{
-    Command, Denied, Outcome, Principal, TokenChange, TokenRemovalReason,
+    Command, Denied, Outcome, Principal, TokenChange, TokenExpiry, TokenOutcome,
 };
 use bitacora_state::{StateView, Token};
 use bitacora_tasks::{OnError, Tasks};
@@ -25,6 +25,9 @@ use super::{Member, Role, Store, StoreError};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time to wait until the removal of a token is committed.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long before a token expires the operator is warned. A token with a shorter TTL is meant to
+/// expire. The alert `BitacoraTokenExpires` has the same limit.
+const EXPIRY_WARNING: Duration = Duration::from_hours(7 * 24);
 
 impl Store {
     /// A token, if it exists.
@@ -56,40 +59,51 @@ impl Store {
         self.inner.consensus.raft.with_state(all)
     }
 
-    /// Revokes the token with this name. Call this on the leader.
+    /// The newest token with this name.
     ///
     /// # Errors
-    /// [`StoreError::NoSuchToken`], and those of a write.
-    pub async fn revoke_token(
-        &self,
-        name: &TokenName,
-        principal: Option<Principal>,
-        deadline: Instant,
-    ) -> Result<Index, StoreError> {
-        let find = |state: &StateView| {
-            state.tokens().find(|(_, token)| token.name == *name).map(|(id, _)| id)
-        };
-        let id = self.inner.consensus.raft.with_state(find);
-        let id = id.ok_or_else(|| StoreError::NoSuchToken(name.clone()))?;
-        self.remove_token(id, TokenRemovalReason::Revoked, principal, deadline).await
+    /// [`StoreError::NoSuchToken`].
+    pub fn newest_token(&self, name: &TokenName) -> Result<(TokenId, Arc<Token>), StoreError> {
+        let find = |state: &StateView| state.newest_token(name).map(|(id, it)| (id, it.clone()));
+        self.with_state(find).ok_or_else(|| StoreError::NoSuchToken(name.clone()))
     }
 
-    /// Needs no admission permit: requests with this token may hold all of them.
-    async fn remove_token(
+    /// The tokens whose expiry deserves a warning now, the most urgent first.
+    pub fn expiring_tokens(&self) -> Vec<Arc<Token>> {
+        let limit_ms = self.wall_unix_ms().saturating_add(whole_ms(EXPIRY_WARNING));
+        let mut tokens = self.tokens();
+        tokens.retain(|token| is_long_lived(token) && token.expiry.unix_ms < limit_ms);
+        tokens.sort_by_key(|token| token.expiry.unix_ms);
+        tokens
+    }
+
+    /// The expiry of a token that lasts `ttl_ms` from now. Call this on the leader.
+    pub fn token_expiry(&self, ttl_ms: u64) -> TokenExpiry {
+        // A moment after an election, the leader does not know the other clocks yet.
+        let agreed_ms = Some(self.quorum_wall_unix_ms()).filter(|agreed_ms| *agreed_ms > 0);
+        let now_ms = agreed_ms.unwrap_or_else(|| self.wall_unix_ms());
+        TokenExpiry { ttl_ms, unix_ms: now_ms.saturating_add(ttl_ms) }
+    }
+
+    /// Changes an existing token. Call this on the leader. Needs no admission permit: requests with
+    /// this token may hold all of them.
+    ///
+    /// # Errors
+    /// Those of a write.
+    pub async fn change_token(
         &self,
-        id: TokenId,
-        reason: TokenRemovalReason,
+        change: TokenChange,
         principal: Option<Principal>,
         deadline: Instant,
-    ) -> Result<Index, StoreError> {
-        let proposal =
-            self.build_proposal(principal, Command::Token(TokenChange::Remove { id, reason }));
+    ) -> Result<(Index, TokenOutcome), StoreError> {
+        let proposal = self.build_proposal(principal, Command::Token(change));
         let proposed = self.inner.consensus.propose(&proposal, None);
         let committed = tokio::time::timeout_at(deadline, proposed).await;
         let committed = committed.unwrap_or_else(|_| Err(ProposeError::timeout()))?;
         match committed.outcome {
+            Outcome::Token(outcome) => Ok((committed.position.index, outcome)),
             Outcome::Denied(reason) => Err(StoreError::NotAllowed(reason)),
-            _ => Ok(committed.position.index),
+            other => Err(StoreError::Internal { reason: format!("unexpected outcome {other:?}") }),
         }
     }
 
@@ -98,6 +112,7 @@ impl Store {
         let (store, stop) = (self.clone(), tasks.stop_token());
         let watch = async move {
             while stop.sleep(POLL_INTERVAL).await {
+                store.record_next_expiry();
                 if store.status().role == Role::Leader {
                     store.remove_expired_tokens().await;
                 }
@@ -107,20 +122,29 @@ impl Store {
         tasks.spawn("tokens", OnError::StopNode, watch);
     }
 
+    fn record_next_expiry(&self) {
+        let next = |state: &StateView| {
+            let tokens = state.tokens().filter(|(_, token)| is_long_lived(token));
+            tokens.map(|(_, token)| token.expiry.unix_ms).min().unwrap_or_default()
+        };
+        self.inner.metrics.machine.token_expires.set_unix_ms(self.with_state(next));
+    }
+
     async fn remove_expired_tokens(&self) {
         let now_ms = self.quorum_wall_unix_ms();
-        let has_expired = |(_, token): &(TokenId, &Arc<Token>)| token.expires_unix_ms <= now_ms;
+        let has_expired = |(_, token): &(TokenId, &Arc<Token>)| token.expiry.unix_ms <= now_ms;
         let find = |state: &StateView| {
-            state.tokens().filter(has_expired).map(|(id, token)| (id, token.name.clone())).collect()
+            state.tokens().filter(has_expired).map(|(id, token)| (id, token.clone())).collect()
         };
-        let expired: Vec<(TokenId, TokenName)> = self.inner.consensus.raft.with_state(find);
-        for (id, name) in expired {
-            let deadline = Instant::now() + PROPOSE_TIMEOUT;
+        let expired: Vec<(TokenId, Arc<Token>)> = self.with_state(find);
+        for (id, token) in expired {
+            let change = TokenChange::Expire { id, expires_unix_ms: token.expiry.unix_ms };
+            let removed = self.change_token(change, None, Instant::now() + PROPOSE_TIMEOUT).await;
             // After an error, the next poll proposes the same again.
-            if self.remove_token(id, TokenRemovalReason::Expired, None, deadline).await.is_ok() {
+            if matches!(removed, Ok((_, TokenOutcome::Applied))) {
                 tracing::info!(
                     event = "token_expired",
-                    token = name.as_str(),
+                    token = token.name.as_str(),
                     "a token has expired"
                 );
             }
@@ -129,7 +153,7 @@ impl Store {
 
     /// The time that the clocks of a majority of the voters have reached, in milliseconds since
     /// 1970 (ET1). Only a leader knows the other clocks; another node has only its own.
-    pub fn quorum_wall_unix_ms(&self) -> u64 {
+    fn quorum_wall_unix_ms(&self) -> u64 {
         let (status, me) = (self.status(), self.identity().node);
         if status.role != Role::Leader {
             return self.wall_unix_ms();
@@ -148,4 +172,8 @@ impl Store {
         reached.sort_unstable_by(|one, other| other.cmp(one));
         reached.get(status.quorum.saturating_sub(1)).copied().unwrap_or_default()
     }
+}
+
+fn is_long_lived(token: &Token) -> bool {
+    token.expiry.ttl_ms > whole_ms(EXPIRY_WARNING)
 }

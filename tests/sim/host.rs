@@ -211,7 +211,7 @@ impl Host {
                     std::future::pending().await
                 }
             };
-            let result = node::run_with_environment(config, os, environment, telemetry, stop).await;
+            let result = node::run(config, os, environment, telemetry, stop).await;
             net.record_event(&format!("{me} exits: {result:?}"));
             *exited.lock().unwrap() = Some(result);
         });

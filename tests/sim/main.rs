@@ -91,6 +91,7 @@ const REQUIRED_COUNTERS: [&str; 40] = [
     "restores",
     "secrets_changed",
     "tokens_revoked",
+    "tokens_rotated",
     "transfers",
     "waits_timed_out",
     "watch_lines",

@@ -1,6 +1,6 @@
 //! A client that gets a token, writes with it, and keeps writing while the token is revoked. Until
 //! then, the nodes must let it write its own keys. Nothing that it writes may be applied after the
-//! entry that revokes the token, however late it arrives.
+//! entry that revokes the token, however late it arrives. A rotation changes neither.
 
 use std::time::Duration;
 
@@ -77,6 +77,9 @@ impl TokenClient {
     }
 
     async fn run_round(&mut self, name: &str, mut round: TokenRound) {
+        if self.random.random() {
+            self.rotate(name, &mut round).await;
+        }
         for _ in 0..self.random.random_range(1..=WRITES) {
             self.pause(500).await;
             if let status @ (401 | 403) = self.write(&mut round).await {
@@ -118,6 +121,18 @@ impl TokenClient {
         }
         let delete = json!({"then": [{"op": "delete", "prefix": round.prefix}]}).to_string();
         self.send_with_retry(Method::POST, "/v1/txn", delete).await;
+    }
+
+    /// Continues with the old token or the new one.
+    async fn rotate(&mut self, name: &str, round: &mut TokenRound) {
+        let request = Request::post(format!("/v1/tokens/{name}/rotate?timeout=900ms"));
+        let (200, reply) = self.send_once(request.body(Bytes::new()).unwrap()).await else {
+            return;
+        };
+        self.clients.net.count("tokens_rotated");
+        if self.random.random() {
+            round.token = reply["token"].as_str().unwrap().to_owned();
+        }
     }
 
     /// Compares the keys with the responses, given the index at which the token was revoked.

@@ -1,4 +1,4 @@
-//! `bitacora token`: creates, lists and revokes client tokens.
+//! `bitacora token`: creates, lists, renews, rotates and revokes client tokens.
 
 use bitacora_client::{Method, Request, RequestKind};
 use bitacora_types::TokenName;
@@ -30,7 +30,23 @@ enum TokenCommand {
     ///
     /// Example: bitacora token list
     List(ClientArgs),
-    /// Revoke a token immediately
+    /// Extend the life of a token. Its clients need no change
+    ///
+    /// Example: bitacora token renew ci
+    Renew(RenewArgs),
+    /// Replace a token by one with the same name and rights, and print it
+    ///
+    /// The old token stays valid for the grace period, so that its clients can get the new one.
+    ///
+    /// Example: bitacora token rotate ci --grace 1h
+    Rotate {
+        #[command(flatten)]
+        new: RenewArgs,
+        /// How long the old token stays valid, unless it expires earlier [default: 24h]
+        #[arg(long, value_name = "DURATION")]
+        grace: Option<String>,
+    },
+    /// Revoke all tokens with this name immediately
     ///
     /// Example: bitacora token revoke ci
     Revoke {
@@ -52,6 +68,17 @@ struct CreateArgs {
     #[command(flatten)]
     rights: RightsArgs,
     /// Lifetime of the token, e.g. 12h or 30d, at most 365 days [default: 90d]
+    #[arg(long, value_name = "DURATION")]
+    ttl: Option<String>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Debug, clap::Args)]
+struct RenewArgs {
+    /// The name of the token
+    name: TokenName,
+    /// Lifetime from now on, at most 365d [default: the lifetime that the token has got before]
     #[arg(long, value_name = "DURATION")]
     ttl: Option<String>,
     #[command(flatten)]
@@ -106,6 +133,20 @@ pub async fn token(args: TokenArgs) -> Result<Exit, CliError> {
             let request = Request::new(Method::GET, PATH).timeout(client.timeout);
             client.send_and_print(&request, |list: &TokenList| table(&list.tokens)).await?;
         }
+        TokenCommand::Renew(RenewArgs { name, ttl, client }) => {
+            let request = post(&format!("{PATH}/{name}/renew"), &json!({"ttl": ttl}), &client);
+            client.send_and_print(&request, TokenInfo::describe).await?;
+        }
+        TokenCommand::Rotate { new: RenewArgs { name, ttl, client }, grace } => {
+            let body = json!({"ttl": ttl, "grace": grace});
+            issue(&post(&format!("{PATH}/{name}/rotate"), &body, &client), &client).await?;
+            if !client.curl && client.output == OutputFormat::Table {
+                let urls = client.url_option();
+                output::print_stderr(&format!(
+                    "`bitacora token list{urls}` shows when the old token expires"
+                ));
+            }
+        }
         TokenCommand::Revoke { name, client } => {
             let request = Request::new(Method::DELETE, format!("{PATH}/{name}"));
             let request = request.with_kind(RequestKind::Token).timeout(client.timeout);
@@ -127,16 +168,24 @@ async fn create(args: CreateArgs) -> Result<(), CliError> {
     let RightsArgs { read, write, metrics, admin } = args.rights;
     let body = json!({
         "name": args.name.as_str(), "read": read, "write": write, "metrics": metrics,
-        "admin": admin, "ttl": args.ttl.map(days_to_hours),
+        "admin": admin, "ttl": args.ttl,
     });
-    let request = Request::new(Method::POST, PATH)
+    issue(&post(PATH, &body, &args.client), &args.client).await
+}
+
+fn post(path: &str, body: &Json, client: &ClientArgs) -> Request {
+    Request::new(Method::POST, path)
         .with_kind(RequestKind::Token)
         .header("Content-Type", Some("application/json"))
-        .timeout(args.client.timeout)
-        .body(body.to_string());
+        .timeout(client.timeout)
+        .body(body.to_string())
+}
+
+/// Sends a request whose response has a new token, and prints the token.
+async fn issue(request: &Request, client: &ClientArgs) -> Result<(), CliError> {
     let created =
-        args.client.send_and_print(&request, |created: &TokenInfo| created.text.clone()).await?;
-    if let Some(created) = created.filter(|_| args.client.output == OutputFormat::Table) {
+        client.send_and_print(request, |created: &TokenInfo| created.text.clone()).await?;
+    if let Some(created) = created.filter(|_| client.output == OutputFormat::Table) {
         output::print_stderr(&format!(
             "{}. The token is not shown again. Give it to a program as BITACORA_TOKEN, or to a \
              person for `bitacora login`",
@@ -144,12 +193,6 @@ async fn create(args: CreateArgs) -> Result<(), CliError> {
         ));
     }
     Ok(())
-}
-
-/// Converts days to hours, because the API has no unit for days.
-fn days_to_hours(ttl: String) -> String {
-    let days = ttl.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
-    days.map_or(ttl, |days| format!("{}h", u64::from(days) * 24))
 }
 
 impl TokenInfo {
@@ -227,14 +270,6 @@ mod tests {
         assert_eq!(
             table(&[admin]),
             "NAME   READ  WRITE  ALSO   EXPIRES\nadmin  -     -      admin  -"
-        );
-    }
-
-    #[test]
-    fn ttl_accepts_days() {
-        assert_eq!(
-            ["90d", "12h", "d"].map(|ttl| days_to_hours(ttl.to_owned())),
-            ["2160h", "12h", "d"]
         );
     }
 }

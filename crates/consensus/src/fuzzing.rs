@@ -15,8 +15,8 @@ use std::path::Path;
 use bitacora_os::fake::MemDisk;
 use bitacora_peer::envelope::{NodeIdentity, open, seal};
 use bitacora_state::command::{
-    Command, NewToken, Operation, Precondition, Proposal, TokenChange, decode_proposal,
-    encode_proposal,
+    Command, NewToken, Operation, Precondition, Proposal, TokenChange, TokenExpiry,
+    decode_proposal, encode_proposal,
 };
 use bitacora_state::{State, snapshot};
 use bitacora_types::{ClusterId, Index, Key, Position, RaftId, Rights, Term, TokenId, Value};
@@ -245,7 +245,7 @@ fn proposal(input: &mut &[u8]) -> Option<Proposal> {
             name: key.to_string_lossy().parse().ok()?,
             hash: [kind; 32],
             rights: Rights { read: vec![value.as_bytes().into()], ..Rights::default() },
-            expires_unix_ms: 0,
+            expiry: TokenExpiry::default(),
         })),
         _ => Command::Put {
             key,

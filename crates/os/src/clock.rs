@@ -8,6 +8,7 @@ use std::time::Duration;
 use bitacora_types::whole_ms;
 use rustix::time::{ClockId, clock_gettime};
 use time::UtcDateTime;
+use time::format_description::well_known::Rfc3339;
 
 /// This clock also counts the time in which the machine is suspended, so a node notices afterwards
 /// that its data may be old. On macOS, `CLOCK_MONOTONIC` does the same.
@@ -36,6 +37,13 @@ pub fn rfc3339(unix_ms: u64) -> String {
     let at = utc_from_millis(unix_ms);
     let (hour, minute, second, ms) = at.as_hms_milli();
     format!("{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z", at.date())
+}
+
+/// Parses a time of RFC 3339, like `2026-12-31T23:59:59Z`, to milliseconds since 1970. A space may
+/// replace the `T`. `None` if it is invalid or before 1970.
+pub fn parse_rfc3339(text: &str) -> Option<u64> {
+    let at = time::OffsetDateTime::parse(text, &Rfc3339).ok()?;
+    u64::try_from(at.unix_timestamp_nanos() / 1_000_000).ok()
 }
 
 /// The date and time for milliseconds since 1970. Saturates in the year 9999.

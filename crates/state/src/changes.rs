@@ -21,7 +21,7 @@ use imbl::{OrdSet, Vector};
 
 use crate::command::txn::KeyRange;
 
-/// Memory of a change, besides its key and its former value: 56 bytes in the list, about as many in
+/// Memory of a change, besides its key and its former value: 64 bytes in the list, about as many in
 /// the index, 64 before the former value in its buffer, and what the allocator adds. The state, or
 /// the next change, shares the new value. A key has the same overhead, so a deletion makes room for
 /// its own changes.
@@ -49,6 +49,8 @@ pub struct KeyChange {
     pub key: Key,
     /// The key before the entry; `None` if it did not exist.
     pub before: Option<KeyEntry>,
+    /// The TTL of the lease of `before` in milliseconds, or 0. The lease itself may be gone.
+    pub before_ttl_ms: u64,
     /// The key after the entry; `None` if the entry removed it.
     pub after: Option<KeyEntry>,
 }
@@ -213,6 +215,14 @@ impl ChangeHistory {
         let compare = |change: &KeyChange| change.index.cmp(&index).then(Ordering::Greater);
         let offset = self.list.binary_search_by(compare).unwrap_or_else(|offset| offset);
         self.first.saturating_add(offset as u64)
+    }
+
+    /// The first change after this time, and whether an earlier one is kept. The clocks of
+    /// different leaders may disagree: then it is one of the changes around that time.
+    pub(super) fn first_after(&self, unix_ms: u64) -> (Option<&KeyChange>, bool) {
+        let compare = |change: &KeyChange| change.wall_unix_ms.cmp(&unix_ms).then(Ordering::Less);
+        let offset = self.list.binary_search_by(compare).unwrap_or_else(|offset| offset);
+        (self.list.get(offset), offset > 0)
     }
 
     pub(super) fn get(&self, sequence: Sequence) -> Option<&KeyChange> {

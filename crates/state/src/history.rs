@@ -141,6 +141,28 @@ impl StateView {
         }))
     }
 
+    /// The TTL in milliseconds of the lease of a key that was read at any index, also if the lease
+    /// has ended since. `None` if the key had no lease.
+    pub fn lease_ttl_ms(&self, key: &Key, entry: &KeyEntry) -> Option<u64> {
+        let metadata = entry.metadata();
+        let lease = metadata.lease?;
+        let later = self.changes.sequence(metadata.modify_index.next())..Sequence::MAX;
+        match self.changes.of_key(key, later).next() {
+            Some(next) => Some(self.changes.get(next)?.before_ttl_ms),
+            None => Some(self.lease(lease)?.ttl_ms),
+        }
+    }
+
+    /// An index at which the keys were as at this time, by the clocks in the entries.
+    pub fn index_at(&self, unix_ms: u64) -> Result<Index, HistoryCompacted> {
+        let (next, has_earlier) = self.changes.first_after(unix_ms);
+        if !has_earlier {
+            // Any evicted change may be later than this time.
+            self.check_retained(Index::default())?;
+        }
+        Ok(next.map_or(self.next_index(), |change| change.index).previous().unwrap_or_default())
+    }
+
     /// The revision after the entry `index`. If that is no longer known, `index`.
     pub fn revision_at(&self, index: Index) -> Index {
         let revision = self.revision();

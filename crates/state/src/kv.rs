@@ -228,15 +228,16 @@ impl StateView {
         let metadata = KeyMetadata { modify_index: at, version, lease, ..old };
         let entry = with_digest(key, KeyEntry::new(value, metadata));
         let before = std::mem::replace(slot, entry.clone());
-        self.leases.move_key(key, old.lease, lease);
         self.value_bytes = self.value_bytes.saturating_sub(value_len(&before));
         self.value_bytes = self.value_bytes.saturating_add(value_len(&entry));
         self.digest_sum =
             self.digest_sum.wrapping_sub(before.digest()).wrapping_add(entry.digest());
         self.record_change(source, key, Some(before), Some(entry));
+        self.leases.move_key(key, old.lease, lease);
         Some(old.modify_index)
     }
 
+    /// Call this while the key still has its old lease.
     fn record_change(
         &mut self,
         source: ChangeSource,
@@ -245,7 +246,9 @@ impl StateView {
         after: Option<KeyEntry>,
     ) {
         let ChangeSource { index, wall_unix_ms, .. } = source;
-        self.changes.push(KeyChange { index, wall_unix_ms, key: key.clone(), before, after });
+        let lease = before.as_ref().and_then(|entry| self.lease(entry.metadata().lease?));
+        let (key, before_ttl_ms) = (key.clone(), lease.map_or(0, |lease| lease.ttl_ms));
+        self.changes.push(KeyChange { index, wall_unix_ms, key, before, before_ttl_ms, after });
     }
 
     /// Adds a key that does not exist yet. `entry` has its digest. Also used to load a snapshot.
@@ -265,8 +268,8 @@ impl StateView {
         self.value_bytes = self.value_bytes.saturating_sub(value_len(&entry));
         self.digest_sum = self.digest_sum.wrapping_sub(entry.digest());
         let old = entry.metadata();
-        self.leases.move_key(key, old.lease, None);
         self.record_change(source, key, Some(entry), None);
+        self.leases.move_key(key, old.lease, None);
         Some(old.modify_index)
     }
 }

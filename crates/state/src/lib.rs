@@ -104,12 +104,17 @@ impl State {
     }
 
     /// Makes this the first state of a new cluster, which continues after `at`. All earlier
-    /// revisions are compacted, and the tokens of the old cluster are removed.
+    /// revisions are compacted.
     pub fn start_new_cluster(&mut self, at: Position) {
         let state = &mut self.current;
         state.advance_applied(at);
-        (state.tokens, state.compacted_index) = (Tokens::default(), at.index);
+        state.compacted_index = at.index;
         state.changes = ChangeHistory::from(at.index.next());
+    }
+
+    /// Removes all tokens, before this becomes the state of a new cluster.
+    pub fn drop_tokens(&mut self) {
+        self.current.tokens = Tokens::default();
     }
 
     /// Limits the history. There is no limit before the first call.

@@ -39,8 +39,8 @@ const MAGIC: &[u8; 8] = b"BITASNAP";
 /// An entry, without the key and the value.
 const ENTRY_FIXED: usize = 2 + 4 + 4 * 8 + 1;
 const ENTRY_FIXED_BYTES: u64 = ENTRY_FIXED as u64;
-/// Index and time of a change.
-const CHANGE_FIXED_BYTES: u64 = 8 + 8;
+/// Index, time and TTL of a change.
+const CHANGE_FIXED_BYTES: u64 = 8 + 8 + 8;
 /// The snapshot of an empty state: magic, format, position, six lengths, two indexes, hash and CRC.
 const FRAME_BYTES: u64 = 8 + 1 + 17 + 6 * 8 + 2 * 8 + 16 + 4;
 const LEASE_BYTES: u64 = 33;
@@ -193,6 +193,7 @@ impl<I> ChunkEncoder<I> {
             Section::Change(change) => {
                 self.put(&change.index.get().to_le_bytes());
                 self.put(&change.wall_unix_ms.to_le_bytes());
+                self.put(&change.before_ttl_ms.to_le_bytes());
                 self.put_entry(&change.key, change.before.as_ref());
             }
             Section::Checksum => {

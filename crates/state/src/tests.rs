@@ -19,7 +19,7 @@ use crate::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, TxnError, TxnOp, TxnOpResult, TxnResult,
 };
 use crate::command::{
-    Denied, Format, NewToken, Operation, Principal, TokenChange, TokenOutcome, TokenRemovalReason,
+    Denied, Format, NewToken, Operation, Principal, TokenChange, TokenExpiry, TokenOutcome,
     UnsupportedFormat, decode_proposal, encode_proposal,
 };
 
@@ -868,15 +868,49 @@ fn the_deletion_of_a_full_state_fits_into_the_history() {
     }
 }
 
-fn create(id: u64, name: &str, rights: Rights) -> Option<Proposal> {
+const EXPIRY: TokenExpiry = TokenExpiry { ttl_ms: 1, unix_ms: 1 };
+
+fn new_token(id: u64, name: &str, rights: Rights) -> NewToken {
     let (id, name) = (TokenId::new(id), name.parse().unwrap());
-    let new = NewToken { id, name, hash: [7; 32], rights, expires_unix_ms: 1 };
-    Some(proposal(Command::Token(TokenChange::Create(new))))
+    NewToken { id, name, hash: [7; 32], rights, expiry: EXPIRY }
+}
+
+fn create(id: u64, name: &str, rights: Rights) -> Option<Proposal> {
+    Some(proposal(Command::Token(TokenChange::Create(new_token(id, name, rights)))))
 }
 
 fn end(id: u64) -> Option<Proposal> {
-    let (id, why) = (TokenId::new(id), TokenRemovalReason::Revoked);
-    Some(proposal(Command::Token(TokenChange::Remove { id, reason: why })))
+    let change = TokenChange::Expire { id: TokenId::new(id), expires_unix_ms: EXPIRY.unix_ms };
+    Some(proposal(Command::Token(change)))
+}
+
+#[test]
+fn a_renewed_token_does_not_expire_at_its_earlier_time() {
+    let expiry = TokenExpiry { ttl_ms: 5, unix_ms: 9 };
+    let renew = Command::Token(TokenChange::Renew { id: TokenId::new(1), expiry });
+    let (state, outcomes) = run(&[create(1, "ci", Rights::ADMIN), Some(proposal(renew)), end(1)]);
+    assert_eq!(outcomes[2], Outcome::Token(TokenOutcome::NotFound));
+    assert_eq!(state.current().token(TokenId::new(1)).unwrap().expiry, expiry);
+}
+
+#[test]
+fn a_rotation_keeps_the_old_token_and_a_revocation_removes_both_tn1() {
+    let change = |change| Some(proposal(Command::Token(change)));
+    let rotate = |old, new, name| {
+        let old_expiry = TokenExpiry { ttl_ms: 5, unix_ms: 9 };
+        let new = Box::new(new_token(new, name, Rights::ADMIN));
+        change(TokenChange::Rotate { old: TokenId::new(old), old_expiry, new })
+    };
+    let name: TokenName = "ci".parse().unwrap();
+    let mut entries = vec![create(5, "ci", Rights::ADMIN), create(6, "ci-2", Rights::ADMIN)];
+    entries.extend([rotate(5, 2, "ci"), rotate(6, 3, "ci"), rotate(7, 3, "ci")]);
+    let (state, outcomes) = run(&entries);
+    assert_eq!(outcomes[3..], [TokenOutcome::NotFound; 2].map(Outcome::Token));
+    assert_eq!(state.current().newest_token(&name).unwrap().0, TokenId::new(2));
+    assert_eq!(state.current().token(TokenId::new(5)).unwrap().expiry.unix_ms, 1, "not later");
+    entries.push(change(TokenChange::Revoke { name }));
+    let left: Vec<_> = run(&entries).0.current().tokens().map(|(id, _)| id.get()).collect();
+    assert_eq!(left, [6]);
 }
 
 /// The same entry, requested with this token.
@@ -908,7 +942,7 @@ fn the_ids_and_names_of_tokens_are_unique_tn1() {
     let tokens = now.tokens().map(|(id, token)| (token.name.as_str(), id.get()));
     assert_eq!(tokens.collect::<Vec<_>>(), [("backup", 3), ("ci", 4)]);
     let token = now.token(TokenId::new(4)).unwrap();
-    assert_eq!((token.created, token.hash, token.expires_unix_ms), (Index::new(8), [7; 32], 1));
+    assert_eq!((token.created, token.hash, token.expiry), (Index::new(8), [7; 32], EXPIRY));
 }
 
 #[test]
@@ -1130,13 +1164,19 @@ fn any_token_change() -> impl Strategy<Value = TokenChange> {
     let prefixes = || vec("[ab]{0,2}".prop_map(|text| Prefix::from(text.into_bytes())), 0..3);
     let rights = (prefixes(), prefixes(), any::<bool>(), any::<bool>())
         .prop_map(|(read, write, metrics, admin)| Rights { read, write, metrics, admin });
-    let name = "[ab]".prop_map(|name| name.parse::<TokenName>().unwrap());
-    let create = (any_token(), name, rights).prop_map(|(id, name, rights)| {
-        TokenChange::Create(NewToken { id, name, hash: [7; 32], rights, expires_unix_ms: 1 })
-    });
-    let end = (any_token(), select(TokenRemovalReason::ALL))
-        .prop_map(|(id, why)| TokenChange::Remove { id, reason: why });
-    prop_oneof![2 => create, 1 => end]
+    let name = || "[ab]".prop_map(|name| name.parse::<TokenName>().unwrap());
+    let expiry = || (1..3_u64).prop_map(|unix_ms| TokenExpiry { ttl_ms: 1, unix_ms });
+    let new = (any_token(), name(), rights)
+        .prop_map(|(id, name, rights)| new_token(id.get(), name.as_str(), rights))
+        .boxed();
+    prop_oneof![
+        4 => new.clone().prop_map(TokenChange::Create),
+        1 => (any_token(), expiry()).prop_map(|(id, expiry)| TokenChange::Renew { id, expiry }),
+        2 => (any_token(), expiry(), new.prop_map(Box::new))
+            .prop_map(|(old, old_expiry, new)| TokenChange::Rotate { old, old_expiry, new }),
+        1 => name().prop_map(|name| TokenChange::Revoke { name }),
+        1 => any_token().prop_map(|id| TokenChange::Expire { id, expires_unix_ms: 1 }),
+    ]
 }
 
 /// Some writes have an id, and some of them are retried or cancelled. Some have a token.

@@ -3,8 +3,9 @@
 //! There is no clock here: the leader decides when a token expires, and proposes its removal.
 //!
 //! # Invariants
-//! - TN1 No two tokens have the same id or the same name, and none has those of the admin token.
-//! - A token never changes. It exists from the entry that creates it to the entry that removes it.
+//! - TN1 No two tokens have the same id, and none has the id or the name of the admin token. Only
+//!   a rotation gives a name to a second token, and a revocation removes all tokens of its name.
+//! - Only the expiry of a token changes. A renewed token does not expire at its earlier time.
 //! - TN3 A command changes nothing if its token was removed or lacks a right for it.
 //! - TN4 A token attaches keys to a lease, renews it or revokes it only if it may write all its
 //!   keys. A lease without keys belongs to its owner.
@@ -13,12 +14,14 @@
 use std::sync::Arc;
 
 use bitacora_types::{Index, LeaseId, Rights, TokenId, TokenName};
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::kv::StateView;
 use crate::Owner;
-use crate::command::{Command, Denied, NewToken, TokenChange, TokenOutcome, encode_token};
+use crate::command::{
+    Command, Denied, NewToken, TokenChange, TokenExpiry, TokenOutcome, encode_token,
+};
 
 /// Maximum number of tokens.
 pub const TOKENS_MAX: usize = 10_000;
@@ -34,15 +37,15 @@ pub struct Token {
     pub rights: Rights,
     /// The index of the entry that created it.
     pub created: Index,
-    /// When the leader proposes its removal, in milliseconds since 1970.
-    pub expires_unix_ms: u64,
+    /// When it expires.
+    pub expiry: TokenExpiry,
 }
 
 impl Token {
     /// The token, encoded as in the command that created it.
     pub(super) fn encoded(&self, id: TokenId) -> Vec<u8> {
-        let Self { name, hash, rights, created: _, expires_unix_ms } = self.clone();
-        encode_token(&NewToken { id, name, hash, rights, expires_unix_ms })
+        let Self { name, hash, rights, created: _, expiry } = self.clone();
+        encode_token(&NewToken { id, name, hash, rights, expiry })
     }
 }
 
@@ -50,7 +53,7 @@ impl Token {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Tokens {
     by_id: OrdMap<TokenId, Arc<Token>>,
-    ids: OrdMap<TokenName, TokenId>,
+    by_name: OrdSet<(TokenName, Index, TokenId)>,
     /// Sum of the lengths of all encoded tokens.
     total_bytes: u64,
     /// Wrapping sum of the hashes of all tokens.
@@ -68,38 +71,87 @@ impl Tokens {
 
     pub(super) fn apply(&mut self, at: Index, change: TokenChange) -> TokenOutcome {
         match change {
+            TokenChange::Create(new) if self.named(&new.name).next().is_some() => {
+                TokenOutcome::Exists
+            }
             TokenChange::Create(new) => self.create(at, new),
-            TokenChange::Remove { id, .. } => self.remove(id),
+            TokenChange::Renew { id, expiry } => self.set_expiry(id, expiry),
+            TokenChange::Rotate { old, old_expiry, new } => self.rotate(at, old, old_expiry, *new),
+            TokenChange::Revoke { name } => {
+                let ids: Vec<_> = self.named(&name).collect();
+                let removed = ids.into_iter().filter_map(|id| self.remove(id)).count();
+                if removed > 0 { TokenOutcome::Applied } else { TokenOutcome::NotFound }
+            }
+            TokenChange::Expire { id, expires_unix_ms } => {
+                let token = self.by_id.get(&id);
+                if token.is_none_or(|token| token.expiry.unix_ms != expires_unix_ms) {
+                    return TokenOutcome::NotFound;
+                }
+                self.remove(id);
+                TokenOutcome::Applied
+            }
         }
     }
 
-    /// Also used to load a snapshot.
+    /// Does not check that the name is new. Also used to load a snapshot.
     pub(super) fn create(&mut self, created: Index, new: NewToken) -> TokenOutcome {
-        let encoded = encode_token(&new);
-        let NewToken { id, name, hash, rights, expires_unix_ms } = new;
+        let NewToken { id, name, hash, rights, expiry } = new;
         let is_reserved =
             [TokenId::ADMIN, TokenId::CERTIFICATE].contains(&id) || name == TokenName::admin();
-        if is_reserved || self.by_id.contains_key(&id) || self.ids.contains_key(&name) {
+        if is_reserved || self.by_id.contains_key(&id) {
             return TokenOutcome::Exists;
         }
         if self.by_id.len() >= TOKENS_MAX {
             return TokenOutcome::TooMany;
         }
-        self.total_bytes = self.total_bytes.saturating_add(encoded.len() as u64);
-        self.digest_sum = self.digest_sum.wrapping_add(token_digest(created, &encoded));
-        self.ids.insert(name.clone(), id);
-        let token = Token { name, hash, rights, created, expires_unix_ms };
-        self.by_id.insert(id, Arc::new(token));
+        self.insert(id, Token { name, hash, rights, created, expiry });
         TokenOutcome::Applied
     }
 
-    fn remove(&mut self, id: TokenId) -> TokenOutcome {
-        let Some(token) = self.by_id.remove(&id) else { return TokenOutcome::NotFound };
+    fn rotate(
+        &mut self,
+        at: Index,
+        old: TokenId,
+        old_expiry: TokenExpiry,
+        new: NewToken,
+    ) -> TokenOutcome {
+        let Some(token) = self.by_id.get(&old).filter(|token| token.name == new.name) else {
+            return TokenOutcome::NotFound;
+        };
+        let unix_ms = token.expiry.unix_ms.min(old_expiry.unix_ms);
+        match self.create(at, new) {
+            TokenOutcome::Applied => self.set_expiry(old, TokenExpiry { unix_ms, ..old_expiry }),
+            refused => refused,
+        }
+    }
+
+    fn set_expiry(&mut self, id: TokenId, expiry: TokenExpiry) -> TokenOutcome {
+        let Some(token) = self.remove(id) else { return TokenOutcome::NotFound };
+        self.insert(id, Token { expiry, ..Token::clone(&token) });
+        TokenOutcome::Applied
+    }
+
+    /// The tokens with this name, the oldest first.
+    fn named(&self, name: &TokenName) -> impl DoubleEndedIterator<Item = TokenId> + use<'_> {
+        let bound = |number| (name.clone(), Index::new(number), TokenId::new(number));
+        self.by_name.range(bound(0)..=bound(u64::MAX)).map(|(.., id)| *id)
+    }
+
+    fn insert(&mut self, id: TokenId, token: Token) {
+        let encoded = token.encoded(id);
+        self.total_bytes = self.total_bytes.saturating_add(encoded.len() as u64);
+        self.digest_sum = self.digest_sum.wrapping_add(token_digest(token.created, &encoded));
+        self.by_name.insert((token.name.clone(), token.created, id));
+        self.by_id.insert(id, Arc::new(token));
+    }
+
+    fn remove(&mut self, id: TokenId) -> Option<Arc<Token>> {
+        let token = self.by_id.remove(&id)?;
         let encoded = token.encoded(id);
         self.total_bytes = self.total_bytes.saturating_sub(encoded.len() as u64);
         self.digest_sum = self.digest_sum.wrapping_sub(token_digest(token.created, &encoded));
-        self.ids.remove(&token.name);
-        TokenOutcome::Applied
+        self.by_name.remove(&(token.name.clone(), token.created, id));
+        Some(token)
     }
 }
 
@@ -118,9 +170,15 @@ impl StateView {
         self.tokens.by_id.len()
     }
 
-    /// The tokens in the order of their names.
+    /// The newest token with this name.
+    pub fn newest_token(&self, name: &TokenName) -> Option<(TokenId, &Arc<Token>)> {
+        let id = self.tokens.named(name).next_back()?;
+        Some((id, self.token(id)?))
+    }
+
+    /// The tokens in the order of their names. Of one name, the oldest is first.
     pub fn tokens(&self) -> impl Iterator<Item = (TokenId, &Arc<Token>)> + Send {
-        self.tokens.ids.values().filter_map(|id| Some((*id, self.token(*id)?)))
+        self.tokens.by_name.iter().filter_map(|(.., id)| Some((*id, self.token(*id)?)))
     }
 
     /// Why the token of a request does not allow its command (TN3).

@@ -152,15 +152,15 @@ impl Executor<'_> {
     }
 
     fn add(&mut self, key: &Key, amount: i64) -> Result<TxnOpResult, TxnError> {
-        let (before, lease) = match self.state.get(key) {
-            None => (0, None),
-            Some(entry) => {
-                let found = parse_integer(entry.value());
-                (found.ok_or_else(|| TxnError::NotANumber(key.clone()))?, entry.metadata().lease)
-            }
-        };
-        let value = before.checked_add(amount).ok_or_else(|| TxnError::Overflow(key.clone()))?;
-        self.state.set(self.source, key, Value::from(value), lease);
+        let not_a_number = || TxnError::NotANumber(key.clone());
+        let entry = self.state.get(key);
+        let before = entry.map_or(Some(0), |entry| parse_integer(entry.value()));
+        let value = before.ok_or_else(not_a_number)?.checked_add(amount);
+        let value = value.ok_or_else(|| TxnError::Overflow(key.clone()))?;
+        let content_type = entry.map_or("", |entry| entry.value().content_type());
+        let stored = Value::with_content_type(value.to_string(), content_type);
+        let lease = entry.and_then(|entry| entry.metadata().lease);
+        self.state.set(self.source, key, stored.map_err(|_| not_a_number())?, lease);
         Ok(TxnOpResult::Added { value })
     }
 

@@ -329,6 +329,9 @@ table! {
             "Size of this node's newest snapshot.";
         snapshot_timestamp: Gauge [] = "bitacora_snapshot_timestamp_seconds"
             "Unix time at which this node wrote its newest snapshot; 0 if there is none.";
+        backup_timestamp: Gauge [] = "bitacora_backup_timestamp_seconds"
+            "Unix time of the last backup that this node has sent to a client, or has found up to \
+             date in `backup_dir`; 0 if there was none since its start.";
         snapshot_sent_bytes: Counter [] = "bitacora_snapshot_sent_bytes_total"
             "Bytes of snapshots that followers have received from this node.";
         incoming_size: Gauge [] = "bitacora_snapshot_incoming_size_bytes"
@@ -358,6 +361,9 @@ table! {
              nodes. A node that only its own machine can reach has 0.";
         certificate_expires: Gauge [] = "bitacora_tls_certificate_expires_seconds"
             "Unix time at which the certificate of `tls_cert` expires; 0 without one.";
+        token_expires: Gauge [] = "bitacora_token_expires_seconds"
+            "Unix time at which the next token with a TTL of more than 7 days expires; 0 without \
+             one.";
         loop_lag: Histogram(Disk) [] = "bitacora_runtime_loop_lag_seconds"
             "Event loop lag of the main thread and the client threads. Up to 1 ms is normal. \
              More means that a thread is busy or does not get the CPU.";

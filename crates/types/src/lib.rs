@@ -140,11 +140,11 @@ pub enum ValidationError {
     NodeUrlTooLong(usize),
     #[error("{0:?} is not the id of a lease: 1 to 16 hexadecimal digits, not all zero")]
     LeaseId(String),
-    #[error("{0:?} is not a duration like 500ms, 2s, 1m or 24h")]
+    #[error("{0:?} is not a duration like 500ms, 2s, 1m, 24h or 30d")]
     Duration(String),
 }
 
-/// Parses a duration like `500ms`, `2s`, `1m` or `24h`. The unit is required.
+/// Parses a duration like `500ms`, `2s`, `1m`, `24h` or `30d`. The unit is required.
 pub fn parse_duration(text: &str) -> Result<Duration, ValidationError> {
     let invalid = || ValidationError::Duration(text.to_owned());
     let unit_at = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(invalid)?;
@@ -155,6 +155,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, ValidationError> {
         "s" => 1_000,
         "m" => 60_000,
         "h" => 3_600_000,
+        "d" => 86_400_000,
         _ => return Err(invalid()),
     };
     number.checked_mul(unit_ms).map(Duration::from_millis).ok_or_else(invalid)
@@ -520,7 +521,7 @@ mod tests {
         assert_eq!(parse_duration("1m"), Ok(Duration::from_mins(1)));
         assert_eq!(parse_duration("24h"), Ok(Duration::from_hours(24)));
         let wrong =
-            ["", "5", "s", "-1s", "+1s", "1.5s", "1 s", "1d", "1S", "18446744073709551615m"];
+            ["", "5", "s", "-1s", "+1s", "1.5s", "1 s", "1w", "1S", "18446744073709551615m"];
         for wrong in wrong {
             assert_eq!(parse_duration(wrong), Err(ValidationError::Duration(wrong.to_owned())));
         }

@@ -1,4 +1,4 @@
-//! Reads the log of a stopped node for `bitacora check`. Changes nothing.
+//! Reads the log of a stopped node for `bitacora check` and `backup`. Changes nothing.
 //!
 //! It takes the owner from the headers of the files, and checks them with the code that
 //! [`super::open`] uses.
@@ -7,10 +7,13 @@ use std::path::Path;
 
 use bitacora_os::disk::{Disk, OpenMode};
 use bitacora_types::{ClusterId, Index, RaftId};
+use bytes::Bytes;
 
 use super::error::{Corruption, WalError};
+use super::log_state::LogState;
 use super::scan::{DirListing, LoadedSegment, LogScanner, TornTail, find_torn_tail};
 use super::segment::{OffsetIndex, Segment};
+use super::view::View;
 
 /// What a log contains, and whether it is corrupt.
 #[derive(Debug, Clone, Default)]
@@ -76,8 +79,37 @@ pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<Report, WalError> {
     let listing = DirListing::read(disk, dir)?;
     let mut report = Report { spares: listing.spares.len(), ..Report::default() };
     let read = read_all(disk, dir, &listing, &mut report);
-    report.verdict = read.unwrap_or_else(Verdict::Refused);
+    if let Err(error) = read {
+        report.verdict = Verdict::Refused(error);
+    }
     Ok(report)
+}
+
+/// The entries of a stopped node.
+pub struct ReadOnlyLog {
+    /// What the log contains.
+    pub report: Report,
+    view: View,
+}
+
+impl ReadOnlyLog {
+    /// Verifies the log. Ignores an incomplete last write.
+    ///
+    /// # Errors
+    /// Those of [`super::open`].
+    pub fn open(disk: &dyn Disk, dir: &Path) -> Result<Self, WalError> {
+        let mut report = Report::default();
+        let (content, map) = read_all(disk, dir, &DirListing::read(disk, dir)?, &mut report)?;
+        Ok(Self { report, view: View::new(content, map, 0) })
+    }
+
+    /// About `max_bytes` of entries from this index on; none if the log does not have the index.
+    ///
+    /// # Errors
+    /// `Purged`, `Io` or `Corrupt`.
+    pub fn read(&self, from: Index, max_bytes: u64) -> Result<Vec<Bytes>, WalError> {
+        self.view.read_uncached(from, max_bytes)
+    }
 }
 
 fn read_all(
@@ -85,10 +117,9 @@ fn read_all(
     dir: &Path,
     listing: &DirListing,
     report: &mut Report,
-) -> Result<Verdict, WalError> {
+) -> Result<(LogState, OffsetIndex), WalError> {
     let mut scanner: Option<LogScanner> = None;
     let mut map = OffsetIndex::default();
-    let mut verdict = Verdict::Clean;
     for id in &listing.segments {
         let loaded = LoadedSegment::read(disk, dir, *id, OpenMode::Read, Vec::new())?;
         let owner = (loaded.header.cluster, loaded.header.node);
@@ -114,10 +145,10 @@ fn read_all(
             sealed: scan.sealed,
         });
         if is_last && let (_, Some(torn)) = find_torn_tail(&loaded, &scan) {
-            verdict = Verdict::TornTail(torn);
+            report.verdict = Verdict::TornTail(torn);
         }
     }
-    match scanner {
+    match &scanner {
         Some(scanner) => scanner.check_complete(map.first_missing(scanner.content.range))?,
         None if listing.spares.is_empty() => {}
         None => {
@@ -125,5 +156,5 @@ fn read_all(
             return Err(WalError::Corrupt { segment: 1, offset: 0, index: None, corruption });
         }
     }
-    Ok(verdict)
+    Ok((scanner.map(|scanner| scanner.content).unwrap_or_default(), map))
 }

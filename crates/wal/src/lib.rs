@@ -53,7 +53,7 @@ mod view;
 mod writer;
 
 pub use error::{Corruption, WalError};
-pub use inspect::{Report, SegmentReport, Verdict, inspect};
+pub use inspect::{ReadOnlyLog, Report, SegmentReport, Verdict, inspect};
 pub use recovery::{OpenedLog, RecoveryReport, open};
 pub use request::{Callback, CommitHintBuffer, Queue, Request, Slot, SubmitError};
 pub use scan::TornTail;

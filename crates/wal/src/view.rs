@@ -171,6 +171,20 @@ impl View {
         inner.failed.get_or_insert_with(|| first.clone());
     }
 
+    /// Reads entries of one segment, for a view without a cache.
+    pub(crate) fn read_uncached(
+        &self,
+        from: Index,
+        max_bytes: u64,
+    ) -> Result<Vec<Bytes>, WalError> {
+        match self.plan_read(from, Index::new(u64::MAX), max_bytes)?.0 {
+            ReadPlan::OnDisk { segment, file, first, offsets } => {
+                read_stored(&*file, segment, first, &offsets)
+            }
+            ReadPlan::Empty | ReadPlan::Cached(_) => Ok(Vec::new()),
+        }
+    }
+
     fn plan_read(
         &self,
         from: Index,

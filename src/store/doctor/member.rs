@@ -312,9 +312,9 @@ fn overloaded(_: &MemberReport, report: &Report) -> CheckResult {
     Some(Warning.finding(
         "overloaded",
         format!("it shed load in the last minute: {}", report.shortage.as_ref()?),
-        "other tenants keep their share. If this load is a mistake, stop the client or run \
-         `bitacora token revoke NAME`. Otherwise spread it over the nodes, or raise \
-         memory_max_bytes (for memory) or the limit on open files (for sockets)",
+        "other tenants keep their share. If this load is a mistake, stop the client or revoke \
+         its token. Otherwise spread it over the nodes, or raise memory_max_bytes (for memory) or \
+         the limit on open files (for sockets)",
     ))
 }
 

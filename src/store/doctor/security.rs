@@ -1,5 +1,5 @@
-//! Finds nodes that accept unauthenticated clients, and nodes that do not have the same cluster
-//! secret.
+//! Finds nodes that accept unauthenticated clients, nodes that do not have the same cluster secret,
+//! and tokens that expire soon.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,17 @@ pub struct Security {
     pub keys: Vec<String>,
     /// The key that the node presented before the last swap, if it has run since then.
     pub retired_key: Option<String>,
+    /// The first of the tokens that expire soon, the most urgent first.
+    pub expiring_tokens: Vec<ExpiringToken>,
+}
+
+/// A token that expires soon.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ExpiringToken {
+    /// Its name.
+    pub name: String,
+    /// The time that it has left.
+    pub left_ms: u64,
 }
 
 /// The reported settings of each node, with its name.
@@ -70,6 +81,27 @@ pub(super) fn unauthenticated_access(input: &DiagnosisInput<'_>) -> Option<Findi
         "insecure",
         format!("everybody who reaches {} can {what}", names(open())),
         next,
+    ))
+}
+
+/// Tokens expire soon, according to the node with the newest state.
+pub(super) fn expiring_tokens(input: &DiagnosisInput<'_>) -> Option<Finding> {
+    let reports = input.members.iter().filter_map(|member| member.verified_report(input.cluster));
+    let newest = reports.max_by_key(|report| report.applied_index)?;
+    let tokens = &newest.security.as_ref()?.expiring_tokens;
+    let name = &tokens.first()?.name;
+    let describe = |token: &ExpiringToken| match token.left_ms / 3_600_000 {
+        hours @ ..48 => format!("{} in {hours} h", token.name),
+        hours => format!("{} in {} days", token.name, hours / 24),
+    };
+    let tokens: Vec<_> = tokens.iter().map(describe).collect();
+    Some(Severity::Warning.finding(
+        "token_expires",
+        format!("tokens expire soon, and then their clients are refused: {}", tokens.join(", ")),
+        format!(
+            "for each one: extend it with `bitacora token renew {name}`, replace it with \
+             `bitacora token rotate {name}`, or revoke it if no client uses it"
+        ),
     ))
 }
 
@@ -170,7 +202,12 @@ mod tests {
             let report = Report {
                 node: name.clone(),
                 cluster_id: Some("c".to_owned()),
-                security: Some(Security { insecure: insecure.to_owned(), keys, retired_key }),
+                security: Some(Security {
+                    insecure: insecure.to_owned(),
+                    keys,
+                    retired_key,
+                    ..Security::default()
+                }),
                 ..Report::default()
             };
             let (node, name) = (RaftId::new(id), name.parse().unwrap());

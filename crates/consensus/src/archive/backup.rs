@@ -14,9 +14,10 @@
 //! - The header and the snapshot have the same index, term and number of keys.
 
 use std::io::{self, BufRead, Read};
+use std::path::Path;
 use std::time::Duration;
 
-use bitacora_os::process;
+use bitacora_os::{Os, process};
 use bitacora_state::command::{Format, UnsupportedFormat};
 use bitacora_state::snapshot;
 use bitacora_state::{State, StateView};
@@ -24,7 +25,9 @@ use bitacora_types::{Position, Term};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::raft::{Raft, SnapshotMeta, decode_snapshot_meta, encode_snapshot_meta};
+use crate::identity::Identity;
+use crate::raft::error::StartError;
+use crate::raft::{Raft, SnapshotMeta, decode_snapshot_meta, encode_snapshot_meta, replay_files};
 use crate::status::{Role, Status};
 pub use bitacora_state::snapshot::SnapshotError;
 
@@ -158,6 +161,37 @@ impl Backup {
             members: status.members.iter().map(|member| member.name.to_string()).collect(),
         };
         Self::new(header, view, &meta).map(Some)
+    }
+
+    /// A backup from the files of a stopped node, with all entries of its log. `None` if it has no
+    /// entry.
+    ///
+    /// # Errors
+    /// The files are unreadable, corrupt or in an unsupported format.
+    pub fn from_files(
+        os: &Os,
+        identity: &Identity,
+        data_dir: &Path,
+        log_dir: &Path,
+    ) -> Result<Option<Self>, StartError> {
+        let (meta, state) = replay_files(&*os.disk, data_dir, log_dir)?;
+        let view = state.view();
+        let Some(Position { term, index }) = view.applied() else { return Ok(None) };
+        let header = BackupHeader {
+            format: FORMAT.to_owned(),
+            version: view.format().get(),
+            cluster_id: identity.cluster.to_string(),
+            node: identity.name.to_string(),
+            index: index.get(),
+            term: term.get(),
+            keys: view.len() as u64,
+            snapshot_bytes: 0,
+            created_unix_ms: os.clock.wall_unix_ms(),
+            current: false,
+            staleness_ms: None,
+            members: meta.last_membership.nodes().map(|(_, node)| node.name.to_string()).collect(),
+        };
+        Ok(Some(Self::new(header, view, &meta)?))
     }
 }
 
@@ -311,7 +345,7 @@ mod tests {
     #[test]
     fn a_backup_is_the_golden_file_and_is_read_back() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/formats/backup.bin");
-        let path = std::path::Path::new(path);
+        let path = Path::new(path);
         if !path.exists() && std::env::var_os("UPDATE_GENERATED").is_some() {
             std::fs::write(path, sample()).unwrap();
         }

@@ -2,7 +2,6 @@
 //!
 //! The new cluster has an id of its own, so its node and the nodes of the old cluster refuse each
 //! other's messages. Keys keep their indexes, and new entries continue far above them (RS2).
-//! Tokens of the old cluster are not valid in the new one.
 //!
 //! # Invariants
 //! - RS1 The identity is written last, and no node starts with a log or a snapshot but without an
@@ -113,9 +112,6 @@ mod tests {
 
     use bitacora_os::disk::Disk;
     use bitacora_os::fake::MemDisk;
-    use bitacora_state::command::{Command, NewToken, Proposal, TokenChange};
-    use bitacora_state::snapshot;
-    use bitacora_types::{Rights, TokenId};
 
     use super::super::backup::{self, VerifiedBackup};
     use super::*;
@@ -161,25 +157,6 @@ mod tests {
         assert_eq!(restored(first, 11, 11), Ok(first + 1), "no lineage gets ahead of the clock");
         assert!(restored(1 << 50, 10, 11).unwrap() > an_hour_later(1 << 50));
         assert!(restored(5000, 10, 9).is_err() && restored(5000, 10, 72 * 8766).is_err());
-    }
-
-    #[test]
-    fn the_new_cluster_has_no_tokens_of_the_old_one() {
-        let (mut contents, disk) = (backup::read_and_verify(SAMPLE).unwrap(), MemDisk::new());
-        let (id, name) = (TokenId::new(7), "ci".parse().unwrap());
-        let new = NewToken { id, name, hash: [7; 32], rights: Rights::ADMIN, expires_unix_ms: 0 };
-        let (origin, command) =
-            ("node1".parse().unwrap(), Command::Token(TokenChange::Create(new)));
-        let proposal = Proposal { wall_unix_ms: 0, origin, principal: None, command };
-        let at = Position { term: Term::new(9), index: Index::new(contents.header.index + 1) };
-        contents.state.apply(at, Some(proposal));
-        assert_eq!(contents.state.current().tokens_len(), 1);
-        restore_on(&disk, &contents).unwrap();
-        let files = disk.all_file_contents();
-        let is_snapshot = |path: &Path| path.to_string_lossy().ends_with(SNAPSHOT_SUFFIX);
-        let (_, bytes) = files.iter().find(|(path, _)| is_snapshot(path)).unwrap();
-        let (restored, _) = snapshot::decode(&bytes[..], u64::MAX).unwrap();
-        assert_eq!(restored.current().tokens_len(), 0);
     }
 
     #[test]

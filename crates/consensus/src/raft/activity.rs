@@ -33,7 +33,7 @@ impl RecentWrites {
 /// A node's recent activity, oldest first. Times are on its monotonic clock.
 #[derive(Debug, Clone)]
 pub struct Activity {
-    /// The newest writes that it has proposed in its current term.
+    /// The newest writes that it has proposed in its current term, with the current members.
     pub writes: Vec<WriteTimeline>,
     /// The newest syncs of its own log.
     pub syncs: Vec<LogSync>,
@@ -62,10 +62,15 @@ impl Raft {
     pub fn activity(&self) -> Activity {
         let (followers, term) = (&self.inner.followers, self.status().term);
         let writes = lock(&self.inner.recent_writes.0).clone();
-        // The acknowledgements of earlier terms are soon forgotten.
-        let writes = writes.into_iter().filter(|(position, _)| position.term == term);
+        let membership = *self.metrics().membership_config.log_id();
+        // The acknowledgements of earlier terms are soon forgotten, and other voters may have
+        // committed what precedes the newest membership.
+        let is_current = |position: &Position| {
+            position.term == term && membership.is_none_or(|id| id.index < position.index.get())
+        };
+        let writes = writes.into_iter().filter(|(position, _)| is_current(position));
         let writes = writes.map(|(position, phases)| self.write_timeline(position, phases));
-        // After membership changes, the current voters may not be those that committed it.
+        // The membership may have changed meanwhile.
         let has_majority = |write: &WriteTimeline| {
             write.acks.iter().filter(|(ack, _)| ack.latency.is_some()).count() >= write.quorum
         };

@@ -34,6 +34,7 @@ pub use self::node::{CommittedProposal, DiskBacklog, Raft};
 pub(crate) use self::storage::initial_files::{FirstNode, write_initial_files};
 pub use self::storage::log_reader::{EntryKind, LogEntry};
 pub use self::storage::outcome_capture::OutcomeCapture;
+pub(crate) use self::storage::replay::replay_files;
 #[cfg(test)]
 pub(crate) use self::types::Membership;
 #[cfg(any(test, feature = "test-util"))]

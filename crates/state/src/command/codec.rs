@@ -41,8 +41,11 @@ const KIND_CANCEL: u8 = 8;
 const KIND_PUT_WITH_EXPIRY: u8 = 9;
 const KIND_WITH_PRINCIPAL: u8 = 10;
 const KIND_CREATE_TOKEN: u8 = 11;
-const KIND_REMOVE_TOKEN: u8 = 12;
+const KIND_REVOKE_TOKEN: u8 = 12;
 const KIND_TAGGED_TXN: u8 = 13;
+const KIND_RENEW_TOKEN: u8 = 14;
+const KIND_ROTATE_TOKEN: u8 = 15;
+const KIND_EXPIRE_TOKEN: u8 = 16;
 
 /// Why bytes cannot be decoded as a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -117,7 +120,10 @@ const fn command_kind(command: &Command) -> u8 {
         Command::Idempotent { .. } => KIND_IDEMPOTENT,
         Command::Cancel { .. } => KIND_CANCEL,
         Command::Token(TokenChange::Create(_)) => KIND_CREATE_TOKEN,
-        Command::Token(TokenChange::Remove { .. }) => KIND_REMOVE_TOKEN,
+        Command::Token(TokenChange::Renew { .. }) => KIND_RENEW_TOKEN,
+        Command::Token(TokenChange::Rotate { .. }) => KIND_ROTATE_TOKEN,
+        Command::Token(TokenChange::Revoke { .. }) => KIND_REVOKE_TOKEN,
+        Command::Token(TokenChange::Expire { .. }) => KIND_EXPIRE_TOKEN,
     }
 }
 
@@ -289,7 +295,12 @@ impl<'a> Decoder<'a> {
                 Command::Idempotent { id, command: Box::new(self.body(kind)?) }
             }
             KIND_CREATE_TOKEN => Command::Token(TokenChange::Create(self.read_new_token()?)),
-            KIND_REMOVE_TOKEN => Command::Token(self.read_token_removal()?),
+            KIND_RENEW_TOKEN => Command::Token(self.read_token_renewal()?),
+            KIND_ROTATE_TOKEN => Command::Token(self.read_token_rotation()?),
+            KIND_REVOKE_TOKEN => {
+                Command::Token(TokenChange::Revoke { name: self.text("token name")? })
+            }
+            KIND_EXPIRE_TOKEN => Command::Token(self.read_token_expiration()?),
             kind => self.body(kind)?,
         })
     }

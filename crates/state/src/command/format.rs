@@ -9,9 +9,9 @@ pub struct Format(u8);
 
 impl Format {
     /// A new cluster starts with this format. Lower numbers are from development builds.
-    pub const OLDEST: Self = Self(8);
+    pub const OLDEST: Self = Self(9);
     /// The newest format that this release reads.
-    pub const NEWEST: Self = Self(8);
+    pub const NEWEST: Self = Self(9);
 
     /// Any format, for example that of a peer with a newer release.
     pub const fn new(number: u8) -> Self {

@@ -17,7 +17,7 @@ pub use self::codec::{
 };
 pub use self::format::{Format, UnsupportedFormat};
 pub use self::rights::Denied;
-pub use self::token::{NewToken, Principal, TokenChange, TokenOutcome, TokenRemovalReason};
+pub use self::token::{NewToken, Principal, TokenChange, TokenExpiry, TokenOutcome};
 
 use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Value, WriteId};
 
@@ -79,7 +79,7 @@ pub enum Command {
         /// All members support it.
         format: Format,
     },
-    /// Creates or removes a token.
+    /// Changes the tokens.
     Token(TokenChange),
 }
 
@@ -153,12 +153,13 @@ impl Command {
         match self.without_write_id() {
             Self::Put { expiry: Expiry::Never, .. }
             | Self::Idempotent { .. }
-            | Self::Token(TokenChange::Create(_)) => StateGrowth::Permanent,
+            | Self::Token(TokenChange::Create(_) | TokenChange::Rotate { .. }) => {
+                StateGrowth::Permanent
+            }
             Self::Put { value, .. } => StateGrowth::leased(value),
-            Self::Delete { .. }
-            | Self::Upgrade { .. }
-            | Self::Cancel { .. }
-            | Self::Token(TokenChange::Remove { .. }) => StateGrowth::None,
+            Self::Delete { .. } | Self::Upgrade { .. } | Self::Cancel { .. } | Self::Token(_) => {
+                StateGrowth::None
+            }
             Self::Txn(txn) => txn.growth(),
         }
     }

@@ -176,7 +176,7 @@ mod tests {
 
     use super::*;
     use crate::command::txn::{Condition, Field, Operand, Relation};
-    use crate::command::{Expiry, Operation, TokenChange, TokenRemovalReason};
+    use crate::command::{Expiry, Operation, TokenChange};
 
     fn key(text: &str) -> Key {
         text.parse().unwrap()
@@ -254,7 +254,7 @@ mod tests {
 
     #[test]
     fn only_an_administrator_changes_tokens() {
-        let end = TokenChange::Remove { id: TokenId::new(7), reason: TokenRemovalReason::Revoked };
+        let end = TokenChange::Expire { id: TokenId::new(7), expires_unix_ms: 0 };
         let command = Command::Token(end);
         assert_eq!(command.denial_reason(&rights(&[""], &[""])), Some(Denied::NotAdmin));
         assert_eq!(command.denial_reason(&Rights::ADMIN), None);

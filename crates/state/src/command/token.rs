@@ -1,6 +1,6 @@
-//! Commands that create and remove tokens, and the token of a request.
+//! Commands that change tokens, and the token of a request.
 
-use bitacora_types::{PrincipalName, Rights, TokenId, TokenName, names};
+use bitacora_types::{PrincipalName, Rights, TokenId, TokenName};
 
 /// The token or the certificate of a client's request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,13 +16,43 @@ pub struct Principal {
 pub enum TokenChange {
     /// Creates a token.
     Create(NewToken),
-    /// Removes a token. It is named by its id, because a newer token may have the same name.
-    Remove {
+    /// Gives a token another expiry.
+    Renew {
         /// The token.
         id: TokenId,
-        /// Why it is removed.
-        reason: TokenRemovalReason,
+        /// Its new expiry.
+        expiry: TokenExpiry,
     },
+    /// Creates a token with the name of an existing one. Both are valid until the old one expires.
+    Rotate {
+        /// The existing token.
+        old: TokenId,
+        /// Its new expiry, unless it expires earlier.
+        old_expiry: TokenExpiry,
+        /// The token that replaces it.
+        new: Box<NewToken>,
+    },
+    /// Removes all tokens with this name.
+    Revoke {
+        /// Their name.
+        name: TokenName,
+    },
+    /// Removes a token, unless it was renewed after the leader has found it expired.
+    Expire {
+        /// The token.
+        id: TokenId,
+        /// The expiry that the leader has found, in milliseconds since 1970.
+        expires_unix_ms: u64,
+    },
+}
+
+/// When a token expires.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TokenExpiry {
+    /// The lifetime that it has got, in milliseconds.
+    pub ttl_ms: u64,
+    /// When the leader proposes its removal, in milliseconds since 1970.
+    pub unix_ms: u64,
 }
 
 /// A token that does not exist yet.
@@ -36,24 +66,14 @@ pub struct NewToken {
     pub hash: [u8; 32],
     /// What it may do.
     pub rights: Rights,
-    /// When the leader proposes its removal, in milliseconds since 1970.
-    pub expires_unix_ms: u64,
-}
-
-names! {
-    /// Why a token is removed.
-    TokenRemovalReason {
-        /// An administrator has revoked it.
-        Revoked = "revoked",
-        /// Its time has passed.
-        Expired = "expired",
-    }
+    /// When it expires.
+    pub expiry: TokenExpiry,
 }
 
 /// What a [`TokenChange`] did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TokenOutcome {
-    /// The token was created or removed.
+    /// The tokens were changed.
     Applied,
     /// Another token has this name or this id. Nothing changed.
     Exists,

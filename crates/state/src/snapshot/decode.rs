@@ -250,9 +250,9 @@ impl<R: Read> Decoder<R> {
             let created = Index::new(self.u64("token")?);
             let length = u32::from_le_bytes(self.array("token")?);
             let token = decode_token(self.bytes(u64::from(length), "token")?);
-            let token = token.ok().filter(|token| last.as_ref() < Some(&token.name));
+            let token = token.ok().filter(|token| last < Some((token.name.clone(), created)));
             let token = token.filter(|_| Some(created) <= applied).ok_or_else(invalid)?;
-            last = Some(token.name.clone());
+            last = Some((token.name.clone(), created));
             if tokens.create(created, token) != TokenOutcome::Applied {
                 return Err(invalid());
             }
@@ -274,10 +274,10 @@ impl<R: Read> Decoder<R> {
         let (mut changes, mut bytes): (VecDeque<KeyChange>, _) = (VecDeque::new(), 0_u64);
         for _ in 0..count {
             let index = Index::new(self.u64("change")?);
-            let wall_unix_ms = self.u64("change")?;
+            let (wall_unix_ms, before_ttl_ms) = (self.u64("change")?, self.u64("change")?);
             let (key, before) = self.entry()?;
             let before = before.map(|entry| with_digest(&key, entry));
-            let change = KeyChange { index, wall_unix_ms, key, before, after: None };
+            let change = KeyChange { index, wall_unix_ms, key, before, before_ttl_ms, after: None };
             bytes = bytes.saturating_add(change.estimated_bytes());
             changes.push_back(change);
             while bytes > max_bytes

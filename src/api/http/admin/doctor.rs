@@ -24,8 +24,10 @@ use crate::api::common::error::ApiError;
 use crate::api::common::forward;
 use crate::api::common::params::{self, Param, Params};
 use crate::api::{App, FaultInjector};
-use crate::store::doctor::{self, Finding, MemberReport, Options, Report, Security, Severity};
-use crate::store::{CatchUp, Member, MemberStatus, SpaceLevel, StateView};
+use crate::store::doctor::{
+    self, ExpiringToken, Finding, MemberReport, Options, Report, Security, Severity,
+};
+use crate::store::{CatchUp, Member, MemberStatus, SpaceLevel, StateView, Token};
 
 /// Maximum time for the report of one member.
 pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -35,6 +37,8 @@ const DOCTOR_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const DOCTOR_PARAMS: &[Param] = &[params::timeout("3s"), params::FORWARD];
 /// The reports describe this much of the past.
 const REPORT_WINDOW: Duration = Duration::from_secs(10);
+/// A report names at most this many tokens.
+const TOKENS_REPORTED_MAX: usize = 10;
 /// How long a shortage is reported.
 const SHORTAGE_WINDOW: Duration = Duration::from_mins(1);
 /// How long a leader waits for acknowledgements after the diagnosis has begun. With the time for
@@ -135,10 +139,16 @@ pub(super) fn local_report(app: &App) -> Report {
 fn security(app: &App) -> Security {
     let tls = app.auth.keyring().map(Keyring::current_tls);
     let keys = tls.as_ref().map_or(&[][..], |tls| tls.secret().keys());
+    let (expiring, now_ms) = (app.store.expiring_tokens(), app.store.wall_unix_ms());
+    let describe = |token: &Arc<Token>| ExpiringToken {
+        name: token.name.to_string(),
+        left_ms: token.expiry.unix_ms.saturating_sub(now_ms),
+    };
     Security {
         insecure: app.config.security.insecure.as_str().to_owned(),
         keys: keys.iter().map(|key| key.id().to_string()).collect(),
         retired_key: app.auth.keyring().and_then(Keyring::retired_key).map(|it| it.to_string()),
+        expiring_tokens: expiring.iter().take(TOKENS_REPORTED_MAX).map(describe).collect(),
     }
 }
 
@@ -192,7 +202,7 @@ async fn diagnose_cluster(app: &App, remaining: Duration) -> Diagnosis {
         takes_writes: found.accepts_writes,
         may_fail: found.fault_tolerance,
         findings: found.findings,
-        nodes: reports.iter().map(|one| diagnosed_member(one, &cluster)).collect(),
+        nodes: reports.iter().map(|one| diagnosed_member(app, one, &cluster)).collect(),
     }
 }
 
@@ -287,7 +297,7 @@ pub(crate) fn parse_member_response<T: DeserializeOwned>(
     Err(format!("status {}: {detail}", response.status))
 }
 
-fn diagnosed_member(member_report: &MemberReport, cluster: &str) -> DiagnosedMember {
+fn diagnosed_member(app: &App, member_report: &MemberReport, cluster: &str) -> DiagnosedMember {
     let (member, seen) = (&member_report.member, member_report.leader_view.as_ref());
     let is_present = member_report.verified_report(cluster).is_some();
     // If another node, or a node that lost its disk, responds at this address, the leader's data is
@@ -295,9 +305,10 @@ fn diagnosed_member(member_report: &MemberReport, cluster: &str) -> DiagnosedMem
     let lag = seen
         .filter(|_| is_present || member_report.report.is_err())
         .and_then(MemberStatus::known_lag_entries);
+    let url = &member.client_url;
     DiagnosedMember {
         name: member.name.clone(),
-        url: member.url.to_string(),
+        url: if app.auth.requires_auth() { url.with_tls() } else { url.to_string() },
         role: MemberRole::from_member(member),
         answers: is_present,
         acknowledges: seen.map(MemberStatus::is_alive),

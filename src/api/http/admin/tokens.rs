@@ -1,4 +1,4 @@
-//! Tokens: `POST`, `GET` and `DELETE /v1/tokens`, and `GET /v1/token`.
+//! Tokens: the routes below `/v1/tokens`, and `GET /v1/token`.
 
 use std::time::Duration;
 
@@ -9,9 +9,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bitacora_security::token::TokenText;
 use bitacora_state::command::{Command, NewToken, Outcome, TokenChange, TokenOutcome};
-use bitacora_types::{Prefix, PrincipalName, Rights, TokenId, TokenName, parse_duration};
+use bitacora_types::{Prefix, PrincipalName, Rights, TokenId, TokenName, parse_duration, whole_ms};
 use bytes::Bytes;
+use percent_encoding::percent_decode_str;
 use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 use tokio::time::Instant;
@@ -25,10 +27,12 @@ use crate::api::common::params::{self, Params};
 use crate::api::common::{body, receipt};
 use crate::api::http::data::leases;
 use crate::api::http::data::put;
-use crate::store::{ErrorCode, Token, WriteOptions};
+use crate::store::{ErrorCode, Store, StoreError, Token, WriteOptions};
 
 /// The default lifetime of a token.
 const TTL_DEFAULT: Duration = Duration::from_hours(90 * 24);
+/// The default time for which a token stays valid after its rotation.
+const GRACE_DEFAULT: Duration = Duration::from_hours(24);
 /// Path prefix of the tokens.
 const TOKENS_PREFIX: &str = "/v1/tokens/";
 
@@ -46,6 +50,19 @@ struct CreateTokenRequest {
     #[serde(default)]
     admin: bool,
     ttl: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RenewRequest {
+    ttl: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RotateRequest {
+    ttl: Option<String>,
+    grace: Option<String>,
 }
 
 /// A key prefix: text if it is UTF-8, otherwise base64.
@@ -101,6 +118,13 @@ pub(crate) struct CreatedToken {
 }
 
 #[derive(Serialize, JsonSchema)]
+pub(crate) struct RenewedToken {
+    #[serde(flatten)]
+    details: TokenJson,
+    index: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct Tokens {
     tokens: Vec<TokenJson>,
 }
@@ -138,22 +162,32 @@ async fn create_on_leader(app: &App, request: Request) -> Result<Response, ApiEr
         Served::Local(done) => done,
         Served::Forwarded(response) => return Ok(response),
     };
+    let Outcome::Token(outcome) = done.outcome else {
+        return Err(ApiError::new(ErrorCode::Internal, "the token has an unexpected outcome"));
+    };
+    check_outcome(outcome, &new.name)?;
+    Ok(receipt::json_response(to_json(&created(&new, &text, done.position.index.get()))))
+}
+
+fn check_outcome(outcome: TokenOutcome, name: &TokenName) -> Result<(), ApiError> {
     let refused = |code, detail: &str| Err(ApiError::new(code, detail));
-    match done.outcome {
-        Outcome::Token(TokenOutcome::Applied) => {
-            let (token, index) = (text.as_str().to_owned(), done.position.index.get());
-            let details = describe(new.name.clone().into(), &new.rights, new.expires_unix_ms);
-            Ok(receipt::json_response(to_json(&CreatedToken { details, token, index })))
-        }
-        Outcome::Token(TokenOutcome::TooMany) => refused(
+    match outcome {
+        TokenOutcome::Applied => Ok(()),
+        TokenOutcome::NotFound => Err(StoreError::NoSuchToken(name.clone()).into()),
+        TokenOutcome::TooMany => refused(
             ErrorCode::ChangeRefused,
             "there are 10,000 tokens, and cannot be more; revoke some",
         ),
-        _ => refused(
+        TokenOutcome::Exists => refused(
             ErrorCode::TokenExists,
-            "a token has this name already; use another name, or revoke that token first",
+            "a token has this name already; use another name, or renew or rotate that token",
         ),
     }
+}
+
+fn created(new: &NewToken, text: &TokenText, index: u64) -> CreatedToken {
+    let details = describe(new.name.clone().into(), &new.rights, new.expiry.unix_ms);
+    CreatedToken { details, token: text.as_str().to_owned(), index }
 }
 
 fn build(app: &App, body: &Bytes) -> Result<(NewToken, TokenText), ApiError> {
@@ -168,22 +202,25 @@ fn build(app: &App, body: &Bytes) -> Result<(NewToken, TokenText), ApiError> {
         let detail = format!("the token would have no right; give it one, as in {example}");
         return Err(ApiError::new(ErrorCode::BadJson, detail));
     }
-    let ttl = ttl.map(|ttl| parse_duration(&ttl)).transpose()?;
-    let ttl_ms = params::check_ttl(ttl.unwrap_or(TTL_DEFAULT))?;
-    // A moment after an election, the leader does not know the other clocks yet.
-    let agreed_ms = Some(app.store.quorum_wall_unix_ms()).filter(|agreed_ms| *agreed_ms > 0);
-    let now_ms = agreed_ms.unwrap_or_else(|| app.store.wall_unix_ms());
-    let id = app.store.new_lease_id().get();
-    let text = TokenText::generate(id)
-        .map_err(|why| ApiError::new(ErrorCode::Internal, why.to_string()))?;
-    let new = NewToken {
-        id: TokenId::new(id),
-        name: name.parse()?,
-        hash: text.hash(),
-        rights: rights.validated()?,
-        expires_unix_ms: now_ms.saturating_add(ttl_ms),
-    };
-    Ok((new, text))
+    let ttl_ms = parse_ttl_ms(ttl)?.unwrap_or(whole_ms(TTL_DEFAULT));
+    Ok(generate(&app.store, name.parse()?, rights.validated()?, ttl_ms)?)
+}
+
+fn parse_ttl_ms(ttl: Option<String>) -> Result<Option<u64>, ApiError> {
+    ttl.map(|ttl| params::check_ttl(parse_duration(&ttl)?)).transpose()
+}
+
+fn generate(
+    store: &Store,
+    name: TokenName,
+    rights: Rights,
+    ttl_ms: u64,
+) -> Result<(NewToken, TokenText), StoreError> {
+    let id = store.new_lease_id().get();
+    let text =
+        TokenText::generate(id).map_err(|why| StoreError::Internal { reason: why.to_string() })?;
+    let (id, hash, expiry) = (TokenId::new(id), text.hash(), store.token_expiry(ttl_ms));
+    Ok((NewToken { id, name, hash, rights, expiry }, text))
 }
 
 fn describe(name: PrincipalName, rights: &Rights, expires_unix_ms: u64) -> TokenJson {
@@ -203,7 +240,7 @@ fn describe(name: PrincipalName, rights: &Rights, expires_unix_ms: u64) -> Token
 fn to_token_json(token: &Token) -> TokenJson {
     TokenJson {
         created_index: Some(token.created.get()),
-        ..describe(token.name.clone().into(), &token.rights, token.expires_unix_ms)
+        ..describe(token.name.clone().into(), &token.rights, token.expiry.unix_ms)
     }
 }
 
@@ -233,29 +270,106 @@ pub(crate) async fn current_token(State(app): State<App>, head: Parts) -> Respon
 }
 
 /// `DELETE /v1/tokens/{name}`.
-pub(crate) async fn revoke(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
-    let name: TokenName = params::path_suffix(&head.uri, TOKENS_PREFIX).parse()?;
-    let why = "not possible here: if the response is lost, GET /v1/tokens shows whether the token \
-               is still there";
-    params::refuse_idempotency_key(&head.headers, why)?;
-    let mut params = Params::parse(&head.uri)?;
-    let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
-    let may_forward = params.flag("forward", true)?;
-    params.refuse_unknown(leases::LEADER_READ_PARAMS)?;
-    let routed = forward::Request::new(&head, Bytes::new(), deadline, may_forward);
-    let principal = Access::from_extensions(&app, &head.extensions).principal();
-    let revoke = async || {
-        app.store.confirm_leadership(deadline).await?;
-        app.store.revoke_token(&name, principal.clone(), deadline).await
+pub(crate) async fn revoke(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
+    let request = ChangeRequest::read(&app, request).await?;
+    let plan = || {
+        app.store.newest_token(&request.name)?;
+        Ok((TokenChange::Revoke { name: request.name.clone() }, ()))
     };
-    match forward::serve_or_forward(&app, &routed, revoke)
-        .await
-        .map_err(ApiError::with_default_outcome)?
-    {
-        Served::Forwarded(response) => Ok(response),
-        Served::Local(index) => {
-            let document = RevokedToken { name: name.clone(), index: index.get() };
-            Ok(receipt::json_response(to_json(&document)))
+    request.serve(&app, plan, |(), index| RevokedToken { name: request.name.clone(), index }).await
+}
+
+/// `POST /v1/tokens/{name}/renew`.
+pub(crate) async fn renew(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
+    let request = ChangeRequest::read(&app, request).await?;
+    let RenewRequest { ttl } = request.parse_body()?;
+    let ttl_ms = parse_ttl_ms(ttl).map_err(ApiError::with_default_outcome)?;
+    let plan = || {
+        let (id, token) = app.store.newest_token(&request.name)?;
+        let expiry = app.store.token_expiry(ttl_ms.unwrap_or(token.expiry.ttl_ms));
+        let details = to_token_json(&Token { expiry, ..Token::clone(&token) });
+        Ok((TokenChange::Renew { id, expiry }, details))
+    };
+    request.serve(&app, plan, |details, index| RenewedToken { details, index }).await
+}
+
+/// `POST /v1/tokens/{name}/rotate`.
+pub(crate) async fn rotate(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
+    let request = ChangeRequest::read(&app, request).await?;
+    let RotateRequest { ttl, grace } = request.parse_body()?;
+    let ttl_ms = parse_ttl_ms(ttl).map_err(ApiError::with_default_outcome)?;
+    let grace = grace.map_or(Ok(GRACE_DEFAULT), |grace| parse_duration(&grace));
+    let grace = grace.map_err(|error| ApiError::from(error).with_default_outcome())?;
+    let plan = || {
+        let (old, token) = app.store.newest_token(&request.name)?;
+        let ttl_ms = ttl_ms.unwrap_or(token.expiry.ttl_ms);
+        let (new, text) = generate(&app.store, token.name.clone(), token.rights.clone(), ttl_ms)?;
+        let old_expiry = app.store.token_expiry(whole_ms(grace));
+        Ok((TokenChange::Rotate { old, old_expiry, new: Box::new(new.clone()) }, (new, text)))
+    };
+    request.serve(&app, plan, |(new, text), index| created(&new, &text, index)).await
+}
+
+/// A request that changes the token whose name is in its path.
+struct ChangeRequest {
+    head: Parts,
+    body: Bytes,
+    name: TokenName,
+    deadline: Instant,
+    may_forward: bool,
+}
+
+impl ChangeRequest {
+    async fn read(app: &App, request: Request) -> Result<Self, ApiError> {
+        let (head, body) = request.into_parts();
+        let read = async {
+            let mut segments = head.uri.path().trim_start_matches(TOKENS_PREFIX).split('/');
+            let name = percent_decode_str(segments.next().unwrap_or_default());
+            let name = name.decode_utf8_lossy().parse()?;
+            let why = "not possible here: if the response is lost, GET /v1/tokens shows whether \
+                       the token has changed";
+            params::refuse_idempotency_key(&head.headers, why)?;
+            let mut params = Params::parse(&head.uri)?;
+            let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
+            let may_forward = params.flag("forward", true)?;
+            params.refuse_unknown(leases::LEADER_READ_PARAMS)?;
+            let body = body::read(body, &head, app, deadline).await?;
+            Ok(Self { head, body, name, deadline, may_forward })
+        };
+        read.await.map_err(ApiError::with_default_outcome)
+    }
+
+    /// The body may be empty.
+    fn parse_body<T: DeserializeOwned + Default>(&self) -> Result<T, ApiError> {
+        if self.body.is_empty() {
+            return Ok(T::default());
+        }
+        let parsed = body::parse_json_object(&self.body, "{\"ttl\":\"30d\"}");
+        parsed.map_err(ApiError::with_default_outcome)
+    }
+
+    /// On the leader, proposes the change that `plan` returns. `respond` also gets its index.
+    async fn serve<T, R: Serialize>(
+        &self,
+        app: &App,
+        plan: impl Fn() -> Result<(TokenChange, T), StoreError>,
+        respond: impl FnOnce(T, u64) -> R,
+    ) -> Result<Response, ApiError> {
+        let Self { head, body, name, deadline, may_forward } = self;
+        let routed = forward::Request::new(head, body.clone(), *deadline, *may_forward);
+        let principal = Access::from_extensions(app, &head.extensions).principal();
+        let change = || async {
+            app.store.confirm_leadership(*deadline).await?;
+            let (change, planned) = plan()?;
+            Ok((app.store.change_token(change, principal.clone(), *deadline).await?, planned))
+        };
+        let served = forward::serve_or_forward(app, &routed, change).await;
+        match served.map_err(ApiError::with_default_outcome)? {
+            Served::Forwarded(response) => Ok(response),
+            Served::Local(((index, outcome), planned)) => {
+                check_outcome(outcome, name).map_err(ApiError::with_default_outcome)?;
+                Ok(receipt::json_response(to_json(&respond(planned, index.get()))))
+            }
         }
     }
 }

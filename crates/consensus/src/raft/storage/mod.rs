@@ -5,6 +5,7 @@ pub(crate) mod initial_files;
 pub(crate) mod log_reader;
 pub(crate) mod log_storage;
 pub(crate) mod outcome_capture;
+pub(crate) mod replay;
 pub(crate) mod state_machine;
 #[cfg(test)]
 mod suite;

@@ -1,17 +1,10 @@
-//! The encoding of tokens.
-//!
-//! ```text
-//! create token: u64 id | u8 length, name | 32 bytes hash | u64 expires_unix_ms
-//!               | u8 may read metrics | u8 may do everything
-//!               | two lists of prefixes, to read and to write: u8 count, each: u16 length, bytes
-//! remove token: u64 id | u8 reason = 1 revoked, 2 expired
-//! ```
+//! The encoding of tokens. `docs/formats.md` specifies the bytes.
 
 use bitacora_types::{Prefix, Rights, TokenId};
 use bytes::{BufMut, BytesMut};
 
 use super::{DecodeError, Decoder, put_text};
-use crate::command::{NewToken, TokenChange, TokenRemovalReason};
+use crate::command::{NewToken, TokenChange, TokenExpiry};
 
 /// Encodes a token, as the command that creates it.
 pub fn encode_token(token: &NewToken) -> Vec<u8> {
@@ -33,23 +26,35 @@ pub fn decode_token(bytes: &[u8]) -> Result<NewToken, DecodeError> {
 pub(super) fn put_token_change(out: &mut BytesMut, change: &TokenChange) {
     match change {
         TokenChange::Create(token) => put_token(out, token),
-        TokenChange::Remove { id, reason } => {
+        TokenChange::Renew { id, expiry } => {
             out.put_u64_le(id.get());
-            out.put_u8(match reason {
-                TokenRemovalReason::Revoked => 1,
-                TokenRemovalReason::Expired => 2,
-            });
+            put_expiry(out, *expiry);
+        }
+        TokenChange::Rotate { old, old_expiry, new } => {
+            out.put_u64_le(old.get());
+            put_expiry(out, *old_expiry);
+            put_token(out, new);
+        }
+        TokenChange::Revoke { name } => put_text(out, name.as_str()),
+        TokenChange::Expire { id, expires_unix_ms } => {
+            out.put_u64_le(id.get());
+            out.put_u64_le(*expires_unix_ms);
         }
     }
 }
 
+fn put_expiry(out: &mut BytesMut, expiry: TokenExpiry) {
+    out.put_u64_le(expiry.ttl_ms);
+    out.put_u64_le(expiry.unix_ms);
+}
+
 fn put_token(out: &mut BytesMut, token: &NewToken) {
-    let NewToken { id, name, hash, rights, expires_unix_ms } = token;
+    let NewToken { id, name, hash, rights, expiry } = token;
     let Rights { read, write, metrics, admin } = rights;
     out.put_u64_le(id.get());
     put_text(out, name.as_str());
     out.put_slice(hash);
-    out.put_u64_le(*expires_unix_ms);
+    put_expiry(out, *expiry);
     out.put_u8(u8::from(*metrics));
     out.put_u8(u8::from(*admin));
     for prefixes in [read, write] {
@@ -66,13 +71,13 @@ impl Decoder<'_> {
         let id = TokenId::new(self.u64("token id")?);
         let name = self.text("token name")?;
         let hash = self.array("token hash")?;
-        let expires_unix_ms = self.u64("token expiry")?;
+        let expiry = self.token_expiry()?;
         let (metrics, admin) = (self.flag("right metrics")?, self.flag("right admin")?);
         let (read, write) = (self.prefixes()?, self.prefixes()?);
         let rights = Rights { read, write, metrics, admin };
         let invalid = |source| DecodeError::Invalid { what: "token", source };
         let rights = rights.validated().map_err(invalid)?;
-        Ok(NewToken { id, name, hash, rights, expires_unix_ms })
+        Ok(NewToken { id, name, hash, rights, expiry })
     }
 
     fn prefixes(&mut self) -> Result<Vec<Prefix>, DecodeError> {
@@ -80,13 +85,22 @@ impl Decoder<'_> {
         (0..count).map(|_| Ok(Prefix::from(self.range_bound()?))).collect()
     }
 
-    pub(super) fn read_token_removal(&mut self) -> Result<TokenChange, DecodeError> {
+    fn token_expiry(&mut self) -> Result<TokenExpiry, DecodeError> {
+        Ok(TokenExpiry { ttl_ms: self.u64("token TTL")?, unix_ms: self.u64("token expiry")? })
+    }
+
+    pub(super) fn read_token_renewal(&mut self) -> Result<TokenChange, DecodeError> {
         let id = TokenId::new(self.u64("token id")?);
-        let reason = match self.u8("reason")? {
-            1 => TokenRemovalReason::Revoked,
-            2 => TokenRemovalReason::Expired,
-            found => return Err(DecodeError::Unknown { what: "reason", found }),
-        };
-        Ok(TokenChange::Remove { id, reason })
+        Ok(TokenChange::Renew { id, expiry: self.token_expiry()? })
+    }
+
+    pub(super) fn read_token_rotation(&mut self) -> Result<TokenChange, DecodeError> {
+        let (old, old_expiry) = (TokenId::new(self.u64("token id")?), self.token_expiry()?);
+        Ok(TokenChange::Rotate { old, old_expiry, new: Box::new(self.read_new_token()?) })
+    }
+
+    pub(super) fn read_token_expiration(&mut self) -> Result<TokenChange, DecodeError> {
+        let id = TokenId::new(self.u64("token id")?);
+        Ok(TokenChange::Expire { id, expires_unix_ms: self.u64("token expiry")? })
     }
 }

@@ -1,0 +1,130 @@
+//! The life of a token: the warning before it expires, renewal, rotation and restore.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bitacora_consensus::archive::restore::{RestoreTarget, restore};
+use bitacora_os::Os;
+use bitacora_state::command::{Command, NewToken, Proposal, TokenChange, TokenExpiry};
+use bitacora_types::{Index, Position, Rights, Term, TokenId};
+
+use crate::support;
+use support::cluster::{Cluster, Node};
+use support::http::{get, post, put};
+use support::{WAIT_TIMEOUT, eventually, secret};
+
+fn issue(node: &Node, arguments: &str) -> String {
+    node.shell(&format!("bitacora token {arguments}"), 0).0.trim().to_owned()
+}
+
+fn write_status(node: &Node, token: &str) -> u16 {
+    node.send(&put("/v1/kv/app/a", "1").token(token)).status
+}
+
+#[test]
+fn both_tokens_work_after_a_rotation_until_the_grace_period_or_a_revocation_ends_them() {
+    let cluster = Cluster::start_secured(3, &[], &secret::new());
+    let node = &cluster.nodes[cluster.followers()[0]];
+    let first = issue(node, "create web --write app/ --ttl 30d");
+    let grant = node.send(&post("/v1/leases", r#"{"ttl":"1h"}"#).token(&first)).field("lease");
+    let second = issue(node, "rotate web");
+    assert_eq!([&first, &second].map(|token| write_status(node, token)), [200; 2]);
+    let keep_alive = post(format!("/v1/leases/{}/keepalive", grant.as_str().unwrap()), "");
+    node.send(&keep_alive.token(&second)).expect_status(200);
+
+    let third = issue(node, "rotate web --grace 0s");
+    let has_expired = || (write_status(node, &second) != 200).then_some(());
+    eventually("the grace period ends", WAIT_TIMEOUT, has_expired);
+    assert_eq!([&first, &third].map(|token| write_status(node, token)), [200; 2]);
+    node.send(&post("/v1/tokens/web/rotate", "").token(&third)).expect_status(403);
+    node.shell("bitacora token revoke web", 0);
+    assert!([&first, &third].iter().all(|token| matches!(write_status(node, token), 401 | 403)));
+    assert_eq!(node.send(&post("/v1/tokens/web/renew", "")).code(), "token_not_found");
+    let (status, _) = node.shell("bitacora status", 0);
+    assert_eq!(status.matches("  https://").count(), 3, "{status}");
+}
+
+#[test]
+fn doctor_and_a_metric_warn_before_a_token_expires_and_the_printed_command_renews_it() {
+    const DAY_MS: u64 = 86_400_000;
+    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
+    // A token that was created 87 days ago.
+    let mut state = bitacora_state::State::new();
+    let expiry = TokenExpiry { ttl_ms: 90 * DAY_MS, unix_ms: now_ms + 3 * DAY_MS };
+    let (id, name) = (TokenId::new(7), "web".parse().unwrap());
+    let new = NewToken { id, name, hash: [7; 32], rights: Rights::ADMIN, expiry };
+    let (origin, command) = ("a".parse().unwrap(), Command::Token(TokenChange::Create(new)));
+    let proposal = Proposal { wall_unix_ms: 0, origin, principal: None, command };
+    state.apply(Position { term: Term::new(3), index: Index::new(5) }, Some(proposal));
+    let mut cluster = Cluster::unstarted(1, &[]);
+    let node = &mut cluster.nodes[0];
+    let (data_dir, log_dir) = (&node.data_dir, &node.data_dir.join("log"));
+    let (name, url) = (node.name.parse().unwrap(), node.url().parse().unwrap());
+    std::fs::create_dir_all(data_dir).unwrap();
+    let target = RestoreTarget { data_dir, log_dir, name, url, index: Index::new(9) };
+    restore(&Os::system(), &state, &target).unwrap();
+    node.start();
+    cluster.wait_until_ready();
+
+    let node = &cluster.nodes[0];
+    issue(node, "create short --admin --ttl 1h");
+    let expires_after = |days: u64| {
+        let seconds = node.metric("bitacora_token_expires_seconds", "");
+        let left = Duration::from_secs_f64(seconds).as_millis().saturating_sub(now_ms.into());
+        ((left as u64 + 1000) / DAY_MS == days).then_some(())
+    };
+    eventually("the metric shows the expiry", WAIT_TIMEOUT, || expires_after(3));
+    let finding = || {
+        let findings = node.send(&get("/v1/cluster/doctor")).field("findings");
+        findings.as_array().unwrap().iter().find(|it| it["code"] == "token_expires").cloned()
+    };
+    let found = finding().unwrap();
+    assert!(found["what"].as_str().unwrap().ends_with("refused: web in 2 days"), "{found}");
+    node.shell(found["next"].as_str().unwrap().split('`').nth(1).unwrap(), 0);
+    assert_eq!(finding(), None);
+    eventually("the metric shows the renewal", WAIT_TIMEOUT, || expires_after(90));
+}
+
+#[test]
+fn a_lost_majority_is_recovered_from_a_stopped_node_and_clients_keep_their_tokens() {
+    let text = secret::new();
+    let mut cluster = Cluster::start_secured(3, &["--snapshot-entries", "20"], &text);
+    let leader = cluster.leader();
+    let node = &cluster.nodes[leader];
+    let token = issue(node, "create web --read app/ --write app/");
+    for number in 0..50 {
+        node.send(&put("/v1/kv/app/n", number.to_string()).token(&token)).expect_status(200);
+    }
+    let dir = node.data_dir.display().to_string();
+    let backup = format!("bitacora backup saved --data-dir '{dir}'");
+    assert!(node.shell(&backup, 1).1.contains("stop it first"));
+    cluster.nodes.iter_mut().for_each(Node::kill);
+
+    let node = &mut cluster.nodes[leader];
+    node.shell(&backup, 0);
+    let restore =
+        format!("bitacora restore saved --node-id {} --advertise {}", node.name, node.url());
+    let (printed, _) = node.shell(&format!("{restore} --data-dir 'new dir'"), 0);
+    assert!(printed.contains("\nweb ") && printed.contains("valid again"), "{printed}");
+    // The printed commands start the node.
+    std::fs::write(node.log_file.with_file_name("cluster.secret"), &text).unwrap();
+    let commands: Vec<_> = printed.lines().filter(|line| line.starts_with("  bitacora")).collect();
+    let read = format!("BITACORA_TOKEN={token} bitacora get app/n");
+    let script = format!(
+        "{}; {} --exit-with-parent $$ >&2 &
+         for _ in $(seq 300); do {read} && break; sleep 0.1; done; kill $!; wait",
+        commands[0], commands[1]
+    );
+    let (printed, log) = node.shell(&script, 0);
+    assert!(printed.ends_with("49"), "{printed}\n{log}");
+
+    node.wipe();
+    let (printed, _) = node.shell(&format!("{restore} --data-dir '{dir}' --drop-tokens"), 0);
+    assert!(printed.contains("left out"), "{printed}");
+    node.start();
+    eventually("the node is ready", WAIT_TIMEOUT, || node.is_ready().then_some(()));
+    assert_eq!(write_status(node, &token), 401);
+    assert_eq!(node.metric("bitacora_backup_timestamp_seconds", ""), 0.0);
+    node.send(&get("/v1/backup")).expect_status(200);
+    let is_recorded = || (node.metric("bitacora_backup_timestamp_seconds", "") > 1e9).then_some(());
+    eventually("the metric shows the backup", WAIT_TIMEOUT, is_recorded);
+}
