@@ -15,11 +15,11 @@ use std::process::ExitCode;
 
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::{Exit, run_until_signal};
-use bitacora_cli::options::ClientArgs;
+use bitacora_cli::options::{ClientArgs, OutputArgs};
 use bitacora_cli::output::OutputFormat;
 use bitacora_cli::{
-    bench, cluster, doctor, exit, fault, kv, lease, lock, log, login, output, secret, status,
-    token, verify, watch,
+    bench, cluster, doctor, exit, export, fault, import, kv, lease, lock, log, login, output,
+    secret, status, token, verify, watch,
 };
 use bitacora_client::Error;
 use bitacora_os::signal;
@@ -32,10 +32,11 @@ Examples:
   bitacora demo                              watch a cluster survive two failures
   bitacora put colour blue                   set a key
   bitacora put colour red --if-match 7       only if its modify index is 7
-  bitacora put photo @photo.jpg --acks all   wait until every node has it on disk
+  bitacora put photo --file photo.jpg        set it to the content of a file
   bitacora get colour                        print the value
   bitacora write '{\"from\":\"10\",\"to\":\"20\"}'   set two keys atomically
   bitacora list app/ --keys-only             list keys with the prefix app/
+  bitacora export app/ --at 10m > app.ndjson save them as they were 10 minutes ago
   bitacora log --follow                      stream new log entries
   bitacora watch app/                        stream key changes
   bitacora status                            show the leader and replication lag
@@ -77,11 +78,12 @@ enum CliCommand {
     Serve(Box<serve::ServeCommand>),
     /// Set a key
     ///
-    /// Prints a receipt: which nodes have the write on disk, and after how many milliseconds.
+    /// Prints the index of the write, and how many nodes have it on disk. --receipt shows each
+    /// node.
     ///
     /// Example: bitacora put colour blue
     ///
-    /// Example: bitacora put photo @photo.jpg --acks all
+    /// Example: bitacora put photo --file photo.jpg --acks all --receipt
     #[command(visible_alias = "set")]
     Put(kv::PutArgs),
     /// Print the value of a key
@@ -91,11 +93,13 @@ enum CliCommand {
     ///
     /// Example: bitacora get photo > photo.jpg
     Get(kv::GetArgs),
-    /// Delete a key
+    /// Delete a key, or all keys with a prefix
     ///
-    /// Prints a receipt, as `bitacora put` does. It is not an error if the key does not exist.
+    /// It is not an error if the key does not exist.
     ///
     /// Example: bitacora del colour
+    ///
+    /// Example: bitacora del --prefix app/
     Del(kv::DelArgs),
     /// Set several keys atomically from a JSON object
     ///
@@ -106,6 +110,7 @@ enum CliCommand {
     /// Run a conditional transaction on several keys
     ///
     /// `if` lists the conditions, `then` the operations if all of them hold, `else` those if not.
+    /// Then the exit code is 5.
     ///
     /// Example: bitacora txn '{"if":[{"key":"a","value":"1"}],"then":[{"key":"a","value":"2"}]}'
     Txn(kv::JsonWriteArgs),
@@ -113,7 +118,21 @@ enum CliCommand {
     ///
     /// Example: bitacora list app/ --limit 20
     List(kv::ListArgs),
-    /// Print committed log entries; with --follow, stream new ones
+    /// Write the keys with a prefix to stdout, for `bitacora import`
+    ///
+    /// One JSON object per line, with the bytes, content type and TTL of a key. All keys are read
+    /// at one index.
+    ///
+    /// Example: bitacora export app/ > app.ndjson
+    Export(export::ExportArgs),
+    /// Write the keys of an export to the cluster
+    ///
+    /// Reads and checks the whole export first, and then writes the keys that differ. The exit code
+    /// is not 0 if any line fails.
+    ///
+    /// Example: bitacora export app/ --at 10m | bitacora import - --prune
+    Import(import::ImportArgs),
+    /// Print the newest log entries; with --follow, stream new ones
     ///
     /// Example: bitacora log --from 100
     ///
@@ -163,7 +182,7 @@ enum CliCommand {
     ///
     /// Example: bitacora secret new --file cluster.secret
     Secret(secret::SecretArgs),
-    /// Create, list and revoke client tokens
+    /// Create, list, renew, rotate and revoke client tokens
     ///
     /// Example: bitacora token create ci --write app/
     Token(token::TokenArgs),
@@ -179,7 +198,7 @@ enum CliCommand {
     /// Remove the URLs and token saved by `bitacora login`
     ///
     /// Example: bitacora logout
-    Logout,
+    Logout(OutputArgs),
     /// Inject a fault into a node that was started with --enable-faults
     ///
     /// Every fault is temporary. Do not use this on a cluster with important data.
@@ -192,12 +211,14 @@ enum CliCommand {
     ///
     /// Example: bitacora check ./bitacora-data/node1
     Check(check::CheckArgs),
-    /// Back up a running node to a file, or verify a backup
+    /// Back up a running or stopped node to a file, or verify a backup
     ///
-    /// The node keeps serving. The file is renamed into place only when it is complete and
-    /// verified.
+    /// A running node keeps serving. The file is renamed into place only when it is complete
+    /// and verified.
     ///
     /// Example: bitacora backup state.bitacora --url host2:5000
+    ///
+    /// Example: bitacora backup state.bitacora --data-dir /var/lib/bitacora
     ///
     /// Example: bitacora backup verify state.bitacora
     Backup(backup::BackupArgs),
@@ -295,6 +316,8 @@ fn dispatch(subcommand: CliCommand) -> Result<Exit, CliError> {
             CliCommand::Write(args) => kv::send_json_write("/write", args).await,
             CliCommand::Txn(args) => kv::send_json_write("/v1/txn", args).await,
             CliCommand::List(args) => kv::list(args).await,
+            CliCommand::Export(args) => run_until_signal(export::export(args)).await,
+            CliCommand::Import(args) => import::import(args).await,
             CliCommand::Log(args) => run_until_signal(log::print_log(args)).await,
             CliCommand::Watch(args) => run_until_signal(watch::watch(args)).await,
             CliCommand::History(args) => watch::history(args).await,
@@ -306,7 +329,7 @@ fn dispatch(subcommand: CliCommand) -> Result<Exit, CliError> {
             CliCommand::Probe(args) => status::probe(args).await,
             CliCommand::Secret(args) => secret::secret(args),
             CliCommand::Login(args) => login::login(args).await,
-            CliCommand::Logout => login::logout(),
+            CliCommand::Logout(args) => login::logout(&args),
             CliCommand::Token(args) => token::token(args).await,
             CliCommand::Fault(args) => fault::fault(args).await,
             CliCommand::Bench(args) => bench::bench(args).await,
@@ -344,6 +367,36 @@ mod tests {
     fn a_negative_number_is_a_value_and_an_unknown_flag_is_not() {
         assert!(Cli::try_parse_from(["bitacora", "put", "k", "-5"]).is_ok());
         assert!(Cli::try_parse_from(["bitacora", "put", "k", "--no-such-flag"]).is_err());
+    }
+
+    #[test]
+    fn every_command_with_a_result_prints_json() {
+        fn without_json(command: &clap::Command, found: &mut Vec<String>) {
+            let has_json = command.get_arguments().any(|it| it.get_id() == "output");
+            if !has_json && !command.has_subcommands() {
+                found.push(command.get_name().to_owned());
+            }
+            command.get_subcommands().for_each(|it| without_json(it, found));
+        }
+        let (mut cli, mut found) = (Cli::command().disable_help_subcommand(true), Vec::new());
+        cli.build();
+        without_json(&cli, &mut found);
+        assert_eq!(found, ["up", "demo", "serve", "completions", "man"]);
+    }
+
+    #[test]
+    fn every_example_in_the_help_is_valid() {
+        fn check(command: &clap::Command) {
+            let help = command.get_long_about().map(ToString::to_string).unwrap_or_default();
+            let examples = help.lines().filter_map(|line| line.strip_prefix("Example: "));
+            for example in examples.flat_map(|line| line.split(" | ")) {
+                let words = example.split(' ').take_while(|word| !["<", ">"].contains(word));
+                let is_plain = !example.contains('$');
+                assert!(!is_plain || Cli::try_parse_from(words).is_ok(), "{example}");
+            }
+            command.get_subcommands().for_each(check);
+        }
+        check(&Cli::command());
     }
 
     #[test]

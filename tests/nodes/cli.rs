@@ -211,7 +211,13 @@ fn subcommands_work_and_return_their_exit_codes() {
     let ports = Ports::reserve();
     let up = UpCluster::start(dir.path(), ports.at(0));
 
-    let receipt = up.run_ok(&["put", "app/colour", "blue", "--acks", "all"]);
+    let line = up.run_ok(&["put", "app/colour", "@red", "--acks", "all"]);
+    assert!(line.ends_with(", new key, on disk on 3 of 3 voters\n") && line.lines().count() == 1);
+    up.run_failing(&["put", "app/colour"], 64);
+    assert_eq!(up.run_ok(&["get", "app/colour"]), "@red");
+    let file = dir.path().join("value");
+    std::fs::write(&file, "blue").unwrap();
+    let receipt = up.run_ok(&["put", "app/colour", "--file", file.to_str().unwrap(), "--receipt"]);
     for node in ["node1", "node2", "node3"] {
         assert!(receipt.contains(node), "{receipt}");
     }
@@ -235,9 +241,10 @@ fn subcommands_work_and_return_their_exit_codes() {
 
     let index = receipt["index"].to_string();
     up.run_ok(&["put", "app/size", "6", "--if-match", &index]);
-    let printed = up.run_failing(&["put", "app/size", "7", "--if-match", &index], 1);
+    let printed = up.run_failing(&["put", "app/size", "7", "--if-match", &index], 5);
     assert!(printed.contains("precondition") || printed.contains("last change"), "{printed}");
-    up.run_failing(&["put", "app/size", "7", "--if-absent"], 1);
+    up.run_failing(&["put", "app/size", "7", "--if-absent"], 5);
+    assert_eq!(up.run(&["txn", r#"{"if":[{"key":"app/size","value":"7"}]}"#]).0, 5);
     assert_eq!(up.run_ok(&["get", "app/size"]), "6");
     up.run_ok(&["del", "app/size"]);
     up.run_failing(&["get", "app/size"], 3);
@@ -250,6 +257,9 @@ fn subcommands_work_and_return_their_exit_codes() {
     assert!(entries.iter().any(|entry| entry["key"] == "app/colour"), "{log}");
     let indexes: Vec<_> = entries.iter().map(|entry| entry["index"].as_u64().unwrap()).collect();
     assert_eq!(indexes, (0..entries.len() as u64).collect::<Vec<_>>());
+
+    let newest = up.run_ok(&["log", "-o", "json", "--limit", "2"]);
+    assert!(newest.lines().count() == 2 && log.ends_with(&newest), "{newest}");
 
     let status = up.run_ok(&["status"]);
     for word in ["node1", "node2", "node3", "leader", "follower"] {
@@ -278,7 +288,7 @@ fn bench_measures_a_cluster_and_reports_as_json() {
     let short =
         ["bench", "--duration", "1s", "--warmup", "100ms", "--clients", "8", "--keys", "50"];
     for op in ["put", "get", "write", "mixed"] {
-        let text = up.run_ok(&[&short[..], &["--op", op, "--json"]].concat());
+        let text = up.run_ok(&[&short[..], &["--op", op, "--output=json"]].concat());
         std::fs::write(&saved, &text).unwrap();
         let report: Json = serde_json::from_str(&text).unwrap();
         let [ops, rate, measured_s] =

@@ -286,7 +286,16 @@ fn a_bench_whose_responses_all_come_after_its_end_has_not_failed() {
     let node = &cluster.nodes[0];
     inject(node, json!({ "kind": "slow-disk", "for": "1m", "delay": "3s" })).expect_status(200);
     let mut bench = command(BITACORA);
-    bench.args(["bench", "--duration", "2900ms", "--warmup", "0ms", "--clients", "1", "--json"]);
+    bench.args([
+        "bench",
+        "--duration",
+        "2900ms",
+        "--warmup",
+        "0ms",
+        "--clients",
+        "1",
+        "--output=json",
+    ]);
     let ended = bench.args(["--timeout", "30s", "--url", &node.url()]).output().unwrap();
     let report: Json = serde_json::from_slice(&ended.stdout).unwrap();
     assert_eq!((ended.status.code(), &report["ops"]), (Some(0), &json!(0)), "{report}");

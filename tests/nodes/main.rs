@@ -56,10 +56,13 @@ mod slow_disk;
 mod streams;
 #[path = "../support/mod.rs"]
 mod support;
+mod systemd;
 mod tenants;
+mod tokens;
 mod torture;
 mod traces;
 mod txns;
+mod undo;
 mod upgrades;
 mod verify;
 mod watches;

@@ -150,7 +150,8 @@ impl InProcessNode {
             let telemetry =
                 Telemetry { metrics: Arc::new(Metrics::new()), traces: Traces::disabled() };
             let stopped = async { drop(stopped.await) };
-            runtime.unwrap().block_on(node::run(config, os, telemetry, stopped)).unwrap();
+            let system = Arc::new(node::environment::SystemEnvironment::new(false));
+            runtime.unwrap().block_on(node::run(config, os, system, telemetry, stopped)).unwrap();
         };
         (self.stop, self.thread) = (Some(stop), Some(std::thread::spawn(run)));
     }

@@ -235,6 +235,21 @@ impl Node {
         std::fs::remove_dir_all(&self.data_dir).unwrap();
     }
 
+    /// Runs a shell command in which `bitacora` talks to this node, with its token. Returns stdout
+    /// and stderr.
+    #[track_caller]
+    pub fn shell(&self, script: &str, expected_code: i32) -> (String, String) {
+        let programs = Path::new(BITACORA).parent().unwrap().display();
+        let mut shell = process::command("sh");
+        shell.args(["-c", &format!("PATH='{programs}':$PATH; {script}")]);
+        shell.current_dir(self.log_file.parent().unwrap()).env("BITACORA_URL", self.url());
+        let output =
+            shell.envs(self.token.iter().map(|it| ("BITACORA_TOKEN", it))).output().unwrap();
+        let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+        assert_eq!(output.status.code(), Some(expected_code), "{script}\n{out}{err}");
+        (out, err)
+    }
+
     pub fn url(&self) -> String {
         format!("http://127.0.0.1:{}", self.port)
     }

@@ -59,7 +59,8 @@ pub fn assert_documented(request: &Request, response: &Response) {
     let is_invalid_http = matches!(response.status, 400 | 414 | 431) && media.is_empty();
     // The node closed an idle connection before it saw the request.
     let is_idle_close = response.status == 408 && code == "shutting_down";
-    if is_invalid_http || is_idle_close || is_peer_request(request, path) {
+    let is_cors_preflight = request.method == "OPTIONS" && response.status == 200;
+    if is_invalid_http || is_idle_close || is_cors_preflight || is_peer_request(request, path) {
         return;
     }
     // Without a key, this request lists all keys.

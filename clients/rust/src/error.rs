@@ -18,7 +18,7 @@ pub enum RequestKind {
     KeepAlive,
     /// It changes the members or the leader.
     ClusterChange,
-    /// It creates or revokes a token.
+    /// It changes a token.
     Token,
 }
 

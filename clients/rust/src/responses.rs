@@ -4,6 +4,8 @@
 //! program can also talk to a cluster of another version.
 #![expect(missing_docs, reason = "docs/api.md describes the fields")]
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// The largest page of a list or of the log that a node returns.
@@ -204,6 +206,9 @@ pub struct Page<T = serde_json::Value> {
     pub items: Vec<T>,
     /// `None` on the last page.
     pub next_cursor: Option<String>,
+    pub cluster_id: String,
+    /// The TTL of each lease of these items.
+    pub lease_ttls_ms: BTreeMap<String, u64>,
 }
 
 /// One item of a list.
@@ -218,6 +223,7 @@ pub struct Item {
     pub value: Option<String>,
     /// The value in base64, if it is not text.
     pub value_base64: Option<String>,
+    pub content_type: Option<String>,
     pub create_index: Option<u64>,
     /// The index of the key's last change.
     pub modify_index: Option<u64>,
@@ -272,12 +278,12 @@ pub struct Entry {
     pub idempotency_key: Option<String>,
     /// For `upgrade`.
     pub format: Option<u64>,
-    /// For `token`: the name of a new token.
-    pub create: Option<String>,
-    /// For `token`: the id of a revoked or expired token.
-    pub end: Option<String>,
-    /// For `token`: the reason for its removal.
-    pub why: Option<String>,
+    /// For `token`: `create`, `renew`, `rotate`, `revoke` or `expire`.
+    pub action: Option<String>,
+    /// For `token`: its name, unless it is renewed or expires.
+    pub name: Option<String>,
+    /// For `token`: its id, unless it is revoked.
+    pub id: Option<String>,
     /// For `membership`: the names of the voters.
     pub voters: Vec<String>,
     /// For `membership`: the names of the learners.

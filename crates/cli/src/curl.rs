@@ -22,15 +22,6 @@ pub enum BodySource {
 }
 
 impl BodySource {
-    /// Parses a value argument: `-` is stdin, `@FILE` is a file, anything else is the value itself.
-    pub fn parse(text: &str) -> Self {
-        match text.strip_prefix('@') {
-            Some(path) => Self::File(PathBuf::from(path)),
-            None if text == "-" => Self::Stdin,
-            None => Self::Inline(Bytes::copy_from_slice(text.as_bytes())),
-        }
-    }
-
     /// Reads the body.
     pub fn read(self) -> Result<Bytes, CliError> {
         match self {
@@ -117,14 +108,6 @@ mod tests {
 
     fn node() -> Client {
         Client::new(["127.0.0.1:5000"], Duration::from_secs(1)).unwrap()
-    }
-
-    #[test]
-    fn a_body_comes_from_the_command_line_a_file_or_stdin() {
-        assert_eq!(BodySource::parse("-"), BodySource::Stdin);
-        assert_eq!(BodySource::parse("@notes.txt"), BodySource::File("notes.txt".into()));
-        assert_eq!(BodySource::parse("-5"), BodySource::Inline(Bytes::from_static(b"-5")));
-        assert_eq!(BodySource::parse(""), BodySource::Inline(Bytes::new()));
     }
 
     #[test]

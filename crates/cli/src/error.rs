@@ -97,6 +97,11 @@ impl CliError {
             Self::Request(Error::Refused { problem, .. }) if problem.code == "key_not_found" => {
                 Exit::NotFound
             }
+            Self::Request(Error::Refused { problem, .. })
+                if problem.code == "precondition_failed" =>
+            {
+                Exit::ConditionFailed
+            }
             Self::Request(error) if is_denied(error) => Exit::Denied,
             Self::Usage(_) | Self::Request(Error::NotSent(_)) => Exit::Usage,
             Self::CorruptBackup { .. } => Exit::Corrupt,

@@ -20,6 +20,8 @@ pub enum Exit {
     NotFound,
     /// 4: the write happened, but on fewer nodes than `--acks` asked for.
     Partial,
+    /// 5: a condition of the write did not hold.
+    ConditionFailed,
     /// 64: invalid command line; nothing was sent.
     Usage,
     /// 69: `lock` did not get the lock, or lost it before its command ended.
@@ -49,6 +51,7 @@ impl Exit {
             Self::Unknown => 2,
             Self::NotFound => 3,
             Self::Partial => 4,
+            Self::ConditionFailed => 5,
             Self::Usage => 64,
             Self::NotRun => 69,
             Self::Corrupt => 74,
@@ -104,6 +107,7 @@ Exit codes:
   2   it is not known whether the write happened
   3   the key does not exist
   4   the write happened, but on fewer nodes than --acks requested
+  5   a condition did not hold
   64  invalid command line
   69  lock: held by another client, or lost before the command finished
   74  corrupt data directory or backup
@@ -126,6 +130,7 @@ mod tests {
             Exit::Unknown,
             Exit::NotFound,
             Exit::Partial,
+            Exit::ConditionFailed,
             Exit::Usage,
             Exit::NotRun,
             Exit::Corrupt,

@@ -1,5 +1,7 @@
 //! The commands for keys: `put`, `get`, `del`, `write`, `txn` and `list`.
 
+use std::path::PathBuf;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bitacora_client::responses::{Item, PAGE_MAX, Page, Receipt};
@@ -8,20 +10,46 @@ use bitacora_client::{Method, Request};
 use bitacora_types::{Key, LeaseId};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
-use super::curl::{BodySource, curl_command_with_body};
+use super::curl::{BodySource, curl_command_with_body, shell_quote};
 use super::error::CliError;
 use super::exit::Exit;
 use super::options::{ClientArgs, parse_acks};
 use super::output::{self, OutputFormat, escape_and_truncate, or_dash};
 
+/// The help of `--at`.
+pub(super) const AT_HELP: &str = "Read an earlier state: after a log index, this long ago (10m), \
+                                  or at a time (2026-12-31T23:59:00Z)";
+
+/// The body of a write. It has no default, so a variable that is not set overwrites nothing.
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+struct BodyArgs {
+    /// The value, or - to read it from stdin
+    #[arg(allow_negative_numbers = true)]
+    value: Option<String>,
+    /// Read the value from this file
+    #[arg(long, value_name = "FILE")]
+    file: Option<PathBuf>,
+}
+
+impl From<BodyArgs> for BodySource {
+    fn from(BodyArgs { value, file }: BodyArgs) -> Self {
+        match (file, value.unwrap_or_default()) {
+            (Some(file), _) => Self::File(file),
+            (None, value) if value == "-" => Self::Stdin,
+            (None, value) => Self::Inline(value.into()),
+        }
+    }
+}
+
 /// `bitacora put`.
 #[derive(Debug, clap::Args)]
+#[command(override_usage = "bitacora put [OPTIONS] <KEY> <VALUE|-|--file FILE>")]
 pub struct PutArgs {
     /// The key. It may contain slashes
     key: Key,
-    /// The value: text, @FILE for the content of a file, or - for stdin
-    #[arg(default_value = "-", allow_negative_numbers = true, value_name = "VALUE|-|@FILE")]
-    value: String,
+    #[command(flatten)]
+    body: BodyArgs,
     /// Media type of the value, e.g. application/json. Returned by `GET`
     #[arg(long, value_name = "TYPE")]
     content_type: Option<String>,
@@ -43,22 +71,34 @@ pub struct PutArgs {
 
 /// `bitacora del`.
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("keys").required(true))]
 pub struct DelArgs {
     /// The key
-    key: Key,
+    #[arg(group = "keys")]
+    key: Option<Key>,
+    /// Delete all keys with this prefix, atomically
+    #[arg(long, group = "keys", value_parser = parse_prefix)]
+    prefix: Option<String>,
+    /// Delete all keys
+    #[arg(long, group = "keys")]
+    all: bool,
     /// Delete the key only if its modify index matches (see `bitacora list`)
-    #[arg(long, value_name = "INDEX")]
+    #[arg(long, value_name = "INDEX", conflicts_with_all = ["prefix", "all"])]
     if_match: Option<u64>,
     #[command(flatten)]
     write: WriteArgs,
 }
 
+fn parse_prefix(text: &str) -> Result<String, &'static str> {
+    let reason = "the empty prefix matches all keys; use --all if you mean that";
+    if text.is_empty() { Err(reason) } else { Ok(text.to_owned()) }
+}
+
 /// `bitacora write` and `bitacora txn`.
 #[derive(Debug, clap::Args)]
 pub struct JsonWriteArgs {
-    /// A JSON object, @FILE for the content of a file, or - for stdin
-    #[arg(default_value = "-", value_name = "JSON|-|@FILE")]
-    json: String,
+    #[command(flatten)]
+    body: BodyArgs,
     #[command(flatten)]
     write: WriteArgs,
 }
@@ -70,6 +110,9 @@ pub struct WriteArgs {
     /// least a majority [default: quorum]
     #[arg(long, value_parser = parse_acks)]
     acks: Option<String>,
+    /// Show which nodes have the write on disk, and how long each took
+    #[arg(long)]
+    receipt: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -118,20 +161,19 @@ pub struct ReadArgs {
     /// any node
     #[arg(long, value_name = "INDEX")]
     min_index: Option<u64>,
-    /// Read the state as of this log index
-    #[arg(long, value_name = "INDEX")]
-    at: Option<u64>,
+    #[arg(long, value_name = "INDEX|AGE|TIME", help = AT_HELP)]
+    at: Option<String>,
     #[command(flatten)]
     pub(super) client: ClientArgs,
 }
 
 impl ReadArgs {
-    fn add_to(&self, request: Request) -> Request {
+    fn add_to(&self, request: Request, at: Option<&String>) -> Request {
         request
             .query("consistency", self.consistency.map(Consistency::as_str))
             .query("max_staleness", self.max_staleness.as_ref())
             .query("min_index", self.min_index)
-            .query("at", self.at)
+            .query("at", at)
             .timeout(self.client.timeout)
     }
 }
@@ -166,41 +208,73 @@ pub async fn put(args: PutArgs) -> Result<Exit, CliError> {
         .header("Content-Type", args.content_type)
         .query("ttl", args.ttl)
         .query("lease", args.lease);
-    write(&args.write, request, Some(BodySource::parse(&args.value))).await
+    args.write.send(request, Some(args.body.into()), describe_receipt).await?;
+    Ok(Exit::Ok)
 }
 
-/// Removes a key.
+/// Deletes a key, or the keys with a prefix.
 pub async fn del(args: DelArgs) -> Result<Exit, CliError> {
-    let request = Request::new(Method::DELETE, checked_key_path(&args.key)?);
-    write(&args.write, request.header("If-Match", args.if_match.map(etag)), None).await
+    if let Some(key) = &args.key {
+        let request = Request::new(Method::DELETE, checked_key_path(key)?);
+        let request = request.header("If-Match", args.if_match.map(etag));
+        args.write.send(request, None, describe_receipt).await?;
+        return Ok(Exit::Ok);
+    }
+    let prefix = args.prefix.unwrap_or_default();
+    let body = serde_json::json!({"then": [{"op": "delete", "prefix": prefix}]}).to_string();
+    let count = |receipt: &Receipt| receipt.results.first()?.get("deleted")?.as_u64();
+    let describe = |receipt: &Receipt| format!("{} keys deleted", or_dash(count(receipt)));
+    let body = Some(BodySource::Inline(body.into()));
+    let receipt = args.write.send(json_request("/v1/txn"), body, |it| Some(describe(it))).await?;
+    if let Some(receipt) = receipt.filter(|receipt| count(receipt) != Some(0)) {
+        let (prefix, before) = (shell_quote(&prefix), receipt.index.saturating_sub(1));
+        let urls = args.write.client.url_option();
+        output::print_stderr(&format!(
+            "to undo: bitacora export {prefix} --at {before}{urls} | bitacora import -{urls}"
+        ));
+    }
+    Ok(Exit::Ok)
 }
 
 /// Sends a JSON object that changes several keys in one entry of the log.
 pub async fn send_json_write(path: &str, args: JsonWriteArgs) -> Result<Exit, CliError> {
-    let request = Request::new(Method::POST, path).header("Content-Type", Some("application/json"));
-    write(&args.write, request, Some(BodySource::parse(&args.json))).await
+    let receipt = args.write.send(json_request(path), Some(args.body.into()), describe_receipt);
+    let Some(Receipt { succeeded, results, .. }) = receipt.await? else { return Ok(Exit::Ok) };
+    for result in results.iter().filter(|_| args.write.client.output == OutputFormat::Table) {
+        output::print_line(&format!("  {}", escape_and_truncate(&result.to_string(), usize::MAX)));
+    }
+    Ok(if succeeded == Some(false) { Exit::ConditionFailed } else { Exit::Ok })
 }
 
-async fn write(
-    WriteArgs { acks, client }: &WriteArgs,
-    request: Request,
-    body: Option<BodySource>,
-) -> Result<Exit, CliError> {
-    let mut request = request.query("acks", acks.as_ref()).timeout(client.timeout);
-    if client.curl {
-        output::print_line(&curl_command_with_body(&request, body.as_ref(), &client.client()?));
-        return Ok(Exit::Ok);
+fn json_request(path: &str) -> Request {
+    Request::new(Method::POST, path).header("Content-Type", Some("application/json"))
+}
+
+impl WriteArgs {
+    /// Sends a write and prints its receipt, with its effect in words. `None` with `--curl`.
+    async fn send(
+        &self,
+        request: Request,
+        body: Option<BodySource>,
+        effect: impl FnOnce(&Receipt) -> Option<String>,
+    ) -> Result<Option<Receipt>, CliError> {
+        let Self { acks, receipt: has_table, client } = self;
+        let mut request = request.query("acks", acks.as_ref()).timeout(client.timeout);
+        if client.curl {
+            output::print_line(&curl_command_with_body(&request, body.as_ref(), &client.client()?));
+            return Ok(None);
+        }
+        if let Some(body) = body {
+            request = request.body(body.read()?);
+        }
+        let format = |receipt: &Receipt| format_receipt(receipt, effect(receipt), *has_table);
+        client.send_and_print(&request, format).await
     }
-    if let Some(body) = body {
-        request = request.body(body.read()?);
-    }
-    client.send_and_print(&request, format_receipt).await?;
-    Ok(Exit::Ok)
 }
 
 /// Prints the bytes of a value, unchanged.
 pub async fn get(GetArgs { key, read }: GetArgs) -> Result<Exit, CliError> {
-    let request = read.add_to(Request::new(Method::GET, checked_key_path(&key)?));
+    let request = read.add_to(Request::new(Method::GET, checked_key_path(&key)?), read.at.as_ref());
     if let Some(exit) = read.client.print_curl_if_requested(&request)? {
         return Ok(exit);
     }
@@ -213,7 +287,7 @@ pub async fn get(GetArgs { key, read }: GetArgs) -> Result<Exit, CliError> {
     let item = Request::new(Method::GET, "/v1/kv")
         .query("start", Some(key.to_string_lossy()))
         .query("limit", Some(1));
-    let page: Page = client.send(&read.add_to(item)).await?.json()?;
+    let page: Page = client.send(&read.add_to(item, read.at.as_ref())).await?.json()?;
     let Some(item) = page.items.first().filter(|item| item["key"] == *key.to_string_lossy()) else {
         let why = "there is no such key";
         output::print_line(
@@ -231,7 +305,7 @@ pub async fn list(args: ListArgs) -> Result<Exit, CliError> {
     let options = &args.read.client;
     let client = options.client()?;
     let mut left = args.limit.unwrap_or(u64::MAX);
-    let mut cursor = None;
+    let (mut cursor, mut at) = (None, args.read.at.clone());
     while left > 0 {
         let is_first = cursor.is_none();
         let request = Request::new(Method::GET, "/v1/kv")
@@ -241,7 +315,7 @@ pub async fn list(args: ListArgs) -> Result<Exit, CliError> {
             .query("limit", Some(left.min(PAGE_MAX)))
             .query("cursor", cursor)
             .query("keys_only", args.keys_only.then_some(true));
-        let request = args.read.add_to(request);
+        let request = args.read.add_to(request, at.as_ref());
         if let Some(exit) = options.print_curl_if_requested(&request)? {
             return Ok(exit);
         }
@@ -251,7 +325,8 @@ pub async fn list(args: ListArgs) -> Result<Exit, CliError> {
         if !text.is_empty() && !output::print_line(&text) {
             break;
         }
-        cursor = page.next_cursor;
+        // An age would mean another index for each page.
+        (cursor, at) = (page.next_cursor, at.and(page.index).map(|index| index.to_string()));
         if cursor.is_none() {
             break;
         }
@@ -309,20 +384,27 @@ fn decoded_length(base64: &str) -> usize {
     digits.saturating_mul(3) / 4
 }
 
-/// A receipt as a table.
-fn format_receipt(receipt: &Receipt) -> String {
-    let mut first = format!("index {}, term {}", receipt.index, receipt.term);
-    match (receipt.created, receipt.deleted) {
-        (Some(true), _) => first.push_str(", new key"),
-        (_, Some(false)) => first.push_str(", the key did not exist"),
-        _ => {}
-    }
-    if let Some(succeeded) = receipt.succeeded {
-        let branch = if succeeded { "all conditions hold" } else { "a condition does not hold" };
-        first = format!("{first}, {branch}");
-        for result in &receipt.results {
-            first = format!("{first}\n  {}", escape_and_truncate(&result.to_string(), usize::MAX));
-        }
+/// The effect of a write, if its receipt has one.
+fn describe_receipt(receipt: &Receipt) -> Option<String> {
+    let effect = match (receipt.created, receipt.deleted, receipt.succeeded) {
+        (Some(true), ..) => "new key",
+        (_, Some(false), _) => "the key did not exist",
+        (.., Some(true)) => "all conditions hold",
+        (.., Some(false)) => "a condition does not hold",
+        _ => return None,
+    };
+    Some(effect.to_owned())
+}
+
+/// A receipt as one line, and perhaps a table of the voters.
+fn format_receipt(receipt: &Receipt, effect: Option<String>, has_table: bool) -> String {
+    let Receipt { index, term, voters, .. } = receipt;
+    let effect = effect.map(|effect| format!(", {effect}")).unwrap_or_default();
+    let durable = receipt.acks.iter().filter(|ack| ack.state == "durable").count();
+    let line =
+        format!("index {index}, term {term}{effect}, on disk on {durable} of {voters} voters");
+    if !has_table {
+        return line;
     }
     let rows: Vec<Vec<String>> = receipt
         .acks
@@ -332,10 +414,7 @@ fn format_receipt(receipt: &Receipt) -> String {
             vec![ack.node.clone(), ack.role.clone(), ack.state.clone(), ms]
         })
         .collect();
-    let durable = receipt.acks.iter().filter(|ack| ack.state == "durable").count();
-    let last =
-        format!("on disk on {durable} of {} voters (majority: {})", receipt.voters, receipt.quorum);
-    format!("{first}\n{}\n{last}", output::format_table(&["NODE", "ROLE", "STATE", "MS"], &rows))
+    format!("{line}\n{}", output::format_table(&["NODE", "ROLE", "STATE", "MS"], &rows))
 }
 
 fn etag(index: u64) -> String {
@@ -374,19 +453,20 @@ mod tests {
             created: Some(true),
             ..Receipt::default()
         };
-        let expected = "index 42, term 3, new key\n\
+        let expected = "index 42, term 3, new key, on disk on 2 of 3 voters\n\
                         NODE   ROLE      STATE    MS\n\
                         node1  leader    durable  0.21\n\
                         node2  follower  durable  0.48\n\
-                        node3  follower  pending  -\n\
-                        on disk on 2 of 3 voters (majority: 2)";
-        assert_eq!(format_receipt(&receipt), expected);
+                        node3  follower  pending  -";
+        let format = |has_table| format_receipt(&receipt, describe_receipt(&receipt), has_table);
+        assert_eq!(format(true), expected);
+        assert_eq!(Some(&*format(false)), expected.lines().next());
     }
 
     #[test]
     fn deleting_missing_key_is_reported() {
         let receipt = Receipt { deleted: Some(false), ..Receipt::default() };
-        assert!(format_receipt(&receipt).starts_with("index 0, term 0, the key did not exist\n"));
+        assert_eq!(describe_receipt(&receipt).unwrap(), "the key did not exist");
     }
 
     #[test]

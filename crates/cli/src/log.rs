@@ -20,11 +20,11 @@ const STALENESS_WARNING_MS: u64 = 2_000;
 /// `bitacora log`.
 #[derive(Debug, clap::Args)]
 pub struct LogArgs {
-    /// First index to show [default: the oldest retained index]
+    /// First index to show [default: the newest entries]
     #[arg(long, value_name = "INDEX")]
     from: Option<u64>,
-    /// Maximum number of entries to show
-    #[arg(long, default_value = "100", conflicts_with = "follow")]
+    /// Maximum number of entries to show; with --follow, of those that exist already
+    #[arg(long, default_value = "100")]
     limit: u64,
     /// Stream new entries as they are committed
     #[arg(long, short)]
@@ -37,12 +37,13 @@ pub struct LogArgs {
 pub async fn print_log(args: LogArgs) -> Result<Exit, CliError> {
     if args.follow {
         let request = Request::new(Method::GET, "/v1/log").query("follow", Some(true));
+        let request = request.query("last", args.from.is_none().then_some(args.limit));
         let mut next = args.from;
         let print_entry =
             |line: StreamEvent| print_entry(&mut next, &line.text, args.client.output, &line.url);
         return args.client.follow_stream(request, args.from, print_entry).await;
     }
-    if let Some(exit) = args.client.print_curl_if_requested(&page_request(args.from, args.limit))? {
+    if let Some(exit) = args.client.print_curl_if_requested(&tail_request(args.from, args.limit))? {
         return Ok(exit);
     }
     print_pages(&args).await
@@ -56,12 +57,17 @@ pub(super) fn page_request(from: Option<u64>, limit: u64) -> Request {
         .header("Accept", Some("application/x-ndjson"))
 }
 
+/// Like [`page_request`]. Without `from`, the page is the first of the newest `limit` entries.
+fn tail_request(from: Option<u64>, limit: u64) -> Request {
+    page_request(from, limit).query("last", from.is_none().then_some(limit))
+}
+
 async fn print_pages(args: &LogArgs) -> Result<Exit, CliError> {
     let mut client = args.client.client()?;
     let mut next = args.from;
     let mut left = args.limit;
     while left > 0 {
-        let response = client.send(&page_request(next, left)).await?;
+        let response = client.send(&tail_request(next, left)).await?;
         // Stays at this node: another node may have fewer entries, which would look like the end.
         if client.urls().len() > 1 {
             client = client.with_urls([&response.url], args.client.timeout)?;
@@ -74,7 +80,7 @@ async fn print_pages(args: &LogArgs) -> Result<Exit, CliError> {
             }
         }
         // A page may be short because its entries are large. Only an empty page is the end.
-        if left == before {
+        if left == before || (left == 0 && args.from.is_none()) {
             let url = &response.url;
             match response.staleness_ms {
                 Some(old) if old <= STALENESS_WARNING_MS => {}
@@ -91,7 +97,8 @@ async fn print_pages(args: &LogArgs) -> Result<Exit, CliError> {
         }
     }
     if let Some(next) = next {
-        output::print_stderr(&format!("there may be more entries: bitacora log --from {next}"));
+        let urls = args.client.url_option();
+        output::print_stderr(&format!("there may be more: bitacora log --from {next}{urls}"));
     }
     Ok(Exit::Ok)
 }
@@ -153,12 +160,10 @@ fn format_entry(entry: &Entry) -> String {
         }
         "cancel" => or_dash(entry.idempotency_key.as_deref()),
         "upgrade" => format!("to format {}", or_dash(entry.format)),
-        "token" => match (&entry.create, &entry.end) {
-            (Some(name), _) => format!("{name} created"),
-            (None, id) => {
-                format!("{} removed: {}", or_dash(id.as_ref()), or_dash(entry.why.as_ref()))
-            }
-        },
+        "token" => {
+            let token = entry.name.as_ref().or(entry.id.as_ref());
+            format!("{} {}", or_dash(entry.action.as_ref()), or_dash(token))
+        }
         "membership" if entry.learners.is_empty() => format!("voters {}", names(&entry.voters)),
         "membership" => {
             format!("voters {}; learners {}", names(&entry.voters), names(&entry.learners))
@@ -219,10 +224,11 @@ mod tests {
             json.as_object_mut().unwrap().extend(what.as_object().unwrap().clone());
             line(json)
         };
-        let created = serde_json::json!({"create": "ci", "id": "00000000000000ab"});
-        assert_eq!(token(created), format!("{base}token      ci created  (token admin)"));
-        let ended = serde_json::json!({"end": "00000000000000ab", "why": "revoked"});
-        let expected = "00000000000000ab removed: revoked  (token admin)";
+        let created =
+            serde_json::json!({"action": "create", "name": "ci", "id": "00000000000000ab"});
+        assert_eq!(token(created), format!("{base}token      create ci  (token admin)"));
+        let ended = serde_json::json!({"action": "expire", "id": "00000000000000ab"});
+        let expected = "expire 00000000000000ab  (token admin)";
         assert_eq!(token(ended), format!("{base}token      {expected}"));
         let members = |learners: &[&str]| {
             line(serde_json::json!({"index": 42, "term": 3, "kind": "membership",

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::error::CliError;
 use super::exit::Exit;
+use super::options::OutputArgs;
 use super::token::{TokenInfo, whoami_request};
 use super::{output, secret};
 
@@ -41,6 +42,8 @@ pub struct LoginArgs {
     /// node certificates
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
+    #[command(flatten)]
+    format: OutputArgs,
 }
 
 /// The URLs and credentials saved for later commands.
@@ -61,15 +64,18 @@ pub async fn login(args: LoginArgs) -> Result<Exit, CliError> {
         },
     };
     let client = Client::with_credentials(urls_or_default(args.urls), TIMEOUT, credentials)?;
-    let token: TokenInfo = client.send(&whoami_request()).await?.json()?;
+    let response = client.send(&whoami_request()).await?;
+    let (token, details): (TokenInfo, serde_json::Value) = (response.json()?, response.json()?);
     let (urls, Credentials { token: token_text, ca }) =
         (client.urls().to_vec(), client.credentials().clone());
     let nodes = urls.join(",");
     SavedLogin { urls, token: token_text, ca }.save()?;
-    output::print_message(&format!(
-        "{}\ncommands now use {nodes}, until `bitacora logout`",
-        token.describe()
-    ));
+    args.format.print(&serde_json::json!({"urls": client.urls(), "token": details}), || {
+        let rights = token.describe();
+        output::print_message(&format!(
+            "{rights}\ncommands now use {nodes}, until `bitacora logout`"
+        ));
+    });
     for name in ["BITACORA_TOKEN", "BITACORA_TOKEN_FILE"] {
         if var_os(name).is_some_and(|value| !value.is_empty()) {
             output::print_stderr(&format!(
@@ -81,15 +87,16 @@ pub async fn login(args: LoginArgs) -> Result<Exit, CliError> {
 }
 
 /// Deletes the saved login.
-pub fn logout() -> Result<Exit, CliError> {
-    let Some(config_dir) = config_dir() else { return Ok(Exit::Ok) };
-    let file = config_dir.join(LOGIN_FILE);
-    match fs::remove_file(&file) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(CliError::io(format!("cannot remove {}", file.display()), error))
+pub fn logout(format: &OutputArgs) -> Result<Exit, CliError> {
+    let file = config_dir().map(|config_dir| config_dir.join(LOGIN_FILE));
+    let is_removed = match file.as_ref().map(|file| (fs::remove_file(file), file.display())) {
+        Some((Err(error), file)) if error.kind() != io::ErrorKind::NotFound => {
+            return Err(CliError::io(format!("cannot remove {file}"), error));
         }
-        _ => Ok(Exit::Ok),
-    }
+        removed => removed.is_some_and(|(result, _)| result.is_ok()),
+    };
+    format.print(&serde_json::json!({"removed": is_removed}), || ());
+    Ok(Exit::Ok)
 }
 
 /// Reads a token. It is not an argument, because other users see the arguments of a process.

@@ -8,11 +8,29 @@ use bitacora_client::{Client, Error, Request, Response};
 use bitacora_types::{NodeUrl, parse_duration};
 use serde::de::DeserializeOwned;
 
-use super::curl::curl_command;
+use super::curl::{curl_command, shell_quote};
 use super::error::CliError;
 use super::exit::Exit;
 use super::login;
 use super::output::{self, OutputFormat};
+
+/// The output format of a command that sends no request.
+#[derive(Debug, Clone, clap::Args)]
+pub struct OutputArgs {
+    /// Output format
+    #[arg(short, long, value_enum, default_value = "table", global = true)]
+    pub output: OutputFormat,
+}
+
+impl OutputArgs {
+    /// Prints the document if the format is JSON, and otherwise calls `print_text`.
+    pub fn print(&self, document: &serde_json::Value, print_text: impl FnOnce()) {
+        if self.output == OutputFormat::Table {
+            return print_text();
+        }
+        output::print_line(&document.to_string());
+    }
+}
 
 /// The node URLs, the timeout and the output format.
 #[derive(Debug, Clone, clap::Args)]
@@ -37,6 +55,12 @@ impl ClientArgs {
     /// Creates the client.
     pub fn client(&self) -> Result<Client, Error> {
         build_client(&self.urls, self.timeout)
+    }
+
+    /// The same nodes for a command that is printed as the next step: empty, or with a space first.
+    pub fn url_option(&self) -> String {
+        let urls = self.urls.join(",");
+        if urls.is_empty() { urls } else { format!(" --url {}", shell_quote(&urls)) }
     }
 
     /// A client for the first node only, unless the user listed several. For queries about one

@@ -9,9 +9,12 @@ use std::path::{Path, PathBuf};
 use bitacora_client::Credentials;
 use bitacora_os::disk::{SystemDisk, read_file, replace_file};
 use bitacora_security::secret::{Secret, generate};
+use serde_json::json;
 
+use super::curl::shell_quote;
 use super::error::CliError;
 use super::exit::Exit;
+use super::options::OutputArgs;
 use super::output;
 
 /// The end of a key in the file.
@@ -22,6 +25,8 @@ const PEM_KEY_FOOTER: &str = "-----END PRIVATE KEY-----";
 pub struct SecretArgs {
     #[command(subcommand)]
     command: SecretCommand,
+    #[command(flatten)]
+    format: OutputArgs,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -68,14 +73,21 @@ struct FileArgs {
 }
 
 /// Runs the chosen subcommand.
-pub fn secret(args: SecretArgs) -> Result<Exit, CliError> {
-    match args.command {
-        SecretCommand::New { file: None } => {
-            output::print_bytes(new_key()?.as_bytes());
-        }
-        SecretCommand::New { file: Some(file) } => create_if_missing(&file)?,
+pub fn secret(SecretArgs { command, format }: SecretArgs) -> Result<Exit, CliError> {
+    let print = |name: &str, text: &str| {
+        format.print(&json!({name: text}), || {
+            output::print_line(text.trim_end());
+        });
+    };
+    let report = |file: &Path, message: String| {
+        let document = json!({"file": file.to_string_lossy(), "message": message});
+        format.print(&document, || output::print_stderr(&message));
+    };
+    match command {
+        SecretCommand::New { file: None } => print("secret", &new_key()?),
+        SecretCommand::New { file: Some(file) } => report(&file, create_if_missing(&file)?),
         SecretCommand::Ca(FileArgs { file }) => {
-            output::print_bytes(read(&file)?.ca_bundle_pem().as_bytes());
+            print("ca", &read(&file)?.ca_bundle_pem());
             if io::stdout().is_terminal() {
                 output::print_stderr(
                     "this is for curl --cacert and BITACORA_CA_FILE. Never add it to the system \
@@ -84,11 +96,11 @@ pub fn secret(args: SecretArgs) -> Result<Exit, CliError> {
             }
         }
         SecretCommand::AdminToken(FileArgs { file }) => {
-            output::print_line(&admin_credentials(&file)?.token.unwrap_or_default());
+            print("token", &admin_credentials(&file)?.token.unwrap_or_default());
         }
-        SecretCommand::Add(FileArgs { file }) => rotate(&file, RotationStep::Add)?,
-        SecretCommand::Swap(FileArgs { file }) => rotate(&file, RotationStep::Swap)?,
-        SecretCommand::Drop(FileArgs { file }) => rotate(&file, RotationStep::Drop)?,
+        SecretCommand::Add(FileArgs { file }) => report(&file, rotate(&file, RotationStep::Add)?),
+        SecretCommand::Swap(FileArgs { file }) => report(&file, rotate(&file, RotationStep::Swap)?),
+        SecretCommand::Drop(FileArgs { file }) => report(&file, rotate(&file, RotationStep::Drop)?),
     }
     Ok(Exit::Ok)
 }
@@ -114,17 +126,15 @@ fn new_key() -> Result<String, CliError> {
     generate().map_err(|error| CliError::Other(format!("cannot generate a key: {error}")))
 }
 
-/// Writes a new secret, unless the file has one.
-fn create_if_missing(file: &Path) -> Result<(), CliError> {
+/// Writes a new secret, unless the file has one. Returns what has happened.
+fn create_if_missing(file: &Path) -> Result<String, CliError> {
     let name = file.display();
     if fs::symlink_metadata(file).is_ok() {
         read(file)?;
-        output::print_stderr(&format!("{name} already contains a secret; keeping it"));
-        return Ok(());
+        return Ok(format!("{name} already contains a secret; keeping it"));
     }
     write(file, &new_key()?)?;
-    output::print_stderr(&format!("{name} has a new secret. Copy the same file to all nodes"));
-    Ok(())
+    Ok(format!("{name} has a new secret. Copy the same file to all nodes"))
 }
 
 /// Replaces the file. Only this user can read the new one.
@@ -144,7 +154,8 @@ enum RotationStep {
     Drop,
 }
 
-fn rotate(file: &Path, step: RotationStep) -> Result<(), CliError> {
+/// Returns the next step.
+fn rotate(file: &Path, step: RotationStep) -> Result<String, CliError> {
     let failed = |error| CliError::io(format!("cannot read {}", file.display()), error);
     let text = fs::read_to_string(file).map_err(failed)?;
     parse(file, text.as_bytes())?;
@@ -157,23 +168,22 @@ fn rotate(file: &Path, step: RotationStep) -> Result<(), CliError> {
     write(file, &changed)?;
     chown(file, Some(before.uid()), Some(before.gid())).map_err(failed)?;
     fs::set_permissions(file, before.permissions()).map_err(failed)?;
-    let next = match step {
-        RotationStep::Add => {
-            "copy the file to all nodes, and the new output of `bitacora secret ca` to all \
-             clients. Log in again. Then run `bitacora secret swap`"
-        }
-        RotationStep::Swap => {
-            "copy the file to all nodes. There is a new admin token. When nobody uses the old one, \
-             run `bitacora secret drop`"
-        }
-        RotationStep::Drop => {
-            "copy the file to all nodes, log in again, and give the new output of `bitacora secret \
-             ca` to all clients: with the old certificate, anyone with the old secret could still \
-             impersonate a node"
-        }
-    };
-    output::print_stderr(&format!("next: {next}"));
-    Ok(())
+    let name = shell_quote(&file.to_string_lossy());
+    Ok(match step {
+        RotationStep::Add => format!(
+            "next: copy the file to all nodes, and the new output of `bitacora secret ca {name}` \
+             to all clients. Log in again. Then run `bitacora secret swap {name}`"
+        ),
+        RotationStep::Swap => format!(
+            "next: copy the file to all nodes. There is a new admin token. When nobody uses the \
+             old one, run `bitacora secret drop {name}`"
+        ),
+        RotationStep::Drop => format!(
+            "next: copy the file to all nodes, log in again, and give the new output of `bitacora \
+             secret ca {name}` to all clients: with the old certificate, anyone with the old \
+             secret could still impersonate a node"
+        ),
+    })
 }
 
 /// The text of the file after a step, or why the step is not possible now.

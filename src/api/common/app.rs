@@ -114,9 +114,6 @@ pub struct FaultInjector {
 #[derive(Default)]
 pub(crate) struct Caches {
     pub(crate) feeds: FeedCache,
-    /// The newest write of an etcd client that this node has forwarded, and when it was
-    /// acknowledged.
-    pub(crate) forwarded_write: Mutex<Option<(Index, Instant)>>,
     pub(crate) outbox: Outbox<PendingWrite>,
     pub(crate) audit: AuditLog,
     /// The newest activity of all members, and when it was complete. The task that queries the

@@ -193,6 +193,11 @@ impl Params {
         Some(self.0.swap_remove(position).1)
     }
 
+    /// The length of a parameter in bytes, or 0. Does not take it.
+    pub(crate) fn len_of(&self, name: &str) -> usize {
+        self.0.iter().find(|(other, _)| other == name).map_or(0, |(_, value)| value.len())
+    }
+
     /// `key=`, or else `prefix=`, `start=` and `end=`.
     pub(crate) fn key_range(&mut self) -> Result<RequestedKeys<KeyRange>, ApiError> {
         if let Some(key_bytes) = self.bytes("key") {

@@ -65,10 +65,11 @@ impl Transfer {
         let retained = RetainedValues::new(app.store.clone(), at);
         let deadline = Instant::now() + send_timeout(length);
         let mut sender = ChunkSender { retained, memory, sender, deadline };
+        let (metrics, taken_unix_ms) = (app.metrics.clone(), app.store.wall_unix_ms());
         // Nothing awaits the thread: its result is the body of the response.
         drop(app.tasks.spawn_blocking("backup", move || {
             let _permit = permit;
-            encode(&mut sender)
+            encode(&mut sender).map(|()| metrics.state.backup_timestamp.set_unix_ms(taken_unix_ms))
         }));
         let revoked = async move { access.wait_until_revoked(&app).await };
         stream::poll_fn(move |cx| receiver.poll_recv(cx)).take_until(revoked)

@@ -21,13 +21,13 @@ const ROWS: [Row; 5] = [
     ("max ms", |f| Some(f.latency_ms?.max)),
 ];
 
-/// Reads a report that `--json` printed.
+/// Reads a report that `-o json` printed.
 pub fn read_report(path: &Path) -> Result<Report, CliError> {
     let file = path.display();
     let bytes =
         read_file(path).map_err(|error| CliError::io(format!("cannot read {file}"), error))?;
     let report = serde_json::from_slice::<Report>(&bytes).ok().filter(|old| old.measured_s > 0.0);
-    let why = || format!("{file} is not a report; `bitacora bench --json > FILE` saves one");
+    let why = || format!("{file} is not a report; `bitacora bench -o json > FILE` saves one");
     report.ok_or_else(|| CliError::Usage(why()))
 }
 
@@ -117,7 +117,7 @@ mod tests {
         for wrong in ["not JSON", "{}", "[]"] {
             std::fs::write(&path, wrong).unwrap();
             assert!(
-                read_report(&path).unwrap_err().to_string().contains("--json > FILE"),
+                read_report(&path).unwrap_err().to_string().contains("-o json > FILE"),
                 "{wrong}"
             );
         }

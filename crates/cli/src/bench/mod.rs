@@ -34,7 +34,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::error::CliError;
 use super::exit::Exit;
-use super::output;
+use super::output::{self, OutputFormat};
 use counters::Counters;
 use cpu::CpuUsage;
 pub use options::BenchArgs;
@@ -86,7 +86,7 @@ pub async fn bench(args: BenchArgs) -> Result<Exit, CliError> {
     // First, so that a wrong file name is reported before the run.
     let old = args.compare.as_deref().map(compare::read_report).transpose()?;
     let report = measure(&args, output::print_stderr).await?;
-    if args.json {
+    if args.output == OutputFormat::Json {
         let json = serde_json::to_string(&report);
         output::print_line(&json.map_err(|error| CliError::Other(format!("no JSON: {error}")))?);
     } else {
@@ -94,8 +94,8 @@ pub async fn bench(args: BenchArgs) -> Result<Exit, CliError> {
     }
     if let Some(old) = old {
         let comparison = compare::format_comparison(&old, &report);
-        // With --json, stdout contains only the JSON.
-        if args.json {
+        // With -o json, stdout contains only the JSON.
+        if args.output == OutputFormat::Json {
             output::print_stderr(&comparison);
         } else {
             output::print_line(&format!("\n{comparison}"));

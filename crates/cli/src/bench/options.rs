@@ -9,6 +9,7 @@ use serde_json::{Value as Json, json};
 use super::workload::Op;
 use crate::kv::Consistency;
 use crate::options::parse_acks;
+use crate::output::OutputFormat;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -21,7 +22,7 @@ Examples:
   bitacora bench --op stream --window 1000       up to 1,000 in-flight lines
 
 To see whether a change is faster, save a run before it and compare a run after it:
-  bitacora bench --json > before.json
+  bitacora bench -o json > before.json
   bitacora bench --compare before.json
 
 Without --rate, each client waits for a response before it sends its next request
@@ -93,10 +94,10 @@ pub struct BenchArgs {
     /// For reads: skip writing all keys before the run
     #[arg(long)]
     pub no_fill: bool,
-    /// Print the report as JSON, with all parameters
-    #[arg(long)]
-    pub json: bool,
-    /// Compare this run with a report saved from --json
+    /// Output format. JSON also has all parameters
+    #[arg(short, long, value_enum, default_value = "table")]
+    pub output: OutputFormat,
+    /// Compare this run with a report saved from -o json
     #[arg(long, value_name = "FILE")]
     pub compare: Option<PathBuf>,
 }

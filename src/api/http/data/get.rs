@@ -1,5 +1,6 @@
 //! Reads of keys: `GET /v1/kv` and `GET /v1/kv/{key}`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,12 +9,14 @@ use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_admission::Class;
+use bitacora_os::clock::{parse_rfc3339, rfc3339};
 use bitacora_state::command::txn::KeyRange;
 use bitacora_telemetry::metrics::ReadResult;
-use bitacora_types::{Index, Key, Value};
+use bitacora_types::{ClusterId, Index, Key, Value, parse_duration, whole_ms};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use schemars::JsonSchema;
 use serde::Serialize;
+use serde_with::skip_serializing_none;
 use tokio::time::{Instant, timeout};
 
 use super::parse;
@@ -30,7 +33,7 @@ use crate::api::common::params::{
 use crate::api::common::read::{self, record_read, set_freshness_headers};
 use crate::api::common::request_trace::trace_context;
 use crate::api::common::{feed, receipt, route};
-use crate::store::{Consistency, ErrorCode, ListPage, ReadOutput, StoreError};
+use crate::store::{Consistency, ErrorCode, ListPage, ListQuery, ReadOutput, StoreError};
 
 pub(crate) const MAX_STALENESS: Param = Param::new(
     "max_staleness",
@@ -44,9 +47,11 @@ pub(super) const MIN_INDEX: Param = Param::new(
 );
 const AT: Param = Param::new(
     "at",
-    ParamKind::Number(0, u64::MAX, None),
-    "Reads the state after this index, not the current one.",
+    ParamKind::Text("At", None),
+    "Reads an earlier state: after an index, at a time, or this long ago.",
 );
+/// How far the clock of a client may be ahead.
+const CLOCK_SKEW_MAX_MS: u64 = 5000;
 /// Parameters of `GET /v1/kv/{key}`.
 pub(crate) const GET_PARAMS: &[Param] = &[
     CONSISTENCY,
@@ -77,6 +82,11 @@ pub(crate) const LIST_PARAMS: &[Param] = &[
     Param::new("cursor", ParamKind::Text("Text", None), "The `next_cursor` of the previous page."),
     params::LIMIT,
     Param::new("keys_only", ParamKind::Flag(false), "Leaves the values out."),
+    Param::new(
+        "folders",
+        ParamKind::Flag(false),
+        "Counts the keys that have a slash after `prefix` in `folders`, instead of listing them.",
+    ),
     CONSISTENCY,
     MAX_STALENESS,
     MIN_INDEX,
@@ -101,6 +111,8 @@ pub(crate) struct ReadOptions {
     /// Read the state after this entry, not the current one. Each node that has applied the entry
     /// gives the same response.
     pub at: Option<Index>,
+    /// Milliseconds since 1970. [`wait_until_fresh`] sets `at` to the index of this time.
+    at_unix_ms: Option<u64>,
     /// The deadline of the client.
     pub deadline: Instant,
     /// If false, a follower redirects a read that needs the leader's confirmation.
@@ -120,10 +132,33 @@ impl ReadOptions {
                           or remove max_staleness";
             return Err(ApiError::new(ErrorCode::BadParameter, detail));
         }
-        let at = params.number("at", 0, u64::MAX)?.map(Index::new);
+        let (at, at_unix_ms) = match params.text("at")? {
+            None => (None, None),
+            Some(text) => match text.parse() {
+                Ok(index) => (Some(Index::new(index)), None),
+                Err(_) => (None, Some(parse_past_time(&text, app.store.wall_unix_ms())?)),
+            },
+        };
         let may_forward = params.flag("forward", true)?;
-        Ok((params, Self { consistency, max_staleness, min_index, at, deadline, may_forward }))
+        let options =
+            Self { consistency, max_staleness, min_index, at, at_unix_ms, deadline, may_forward };
+        Ok((params, options))
     }
+}
+
+/// Parses a time or an age to milliseconds since 1970.
+fn parse_past_time(text: &str, now_unix_ms: u64) -> Result<u64, ApiError> {
+    let ago = |age| now_unix_ms.saturating_sub(whole_ms(age));
+    let reason = match parse_duration(text).ok().map(ago).or_else(|| parse_rfc3339(text)) {
+        Some(unix_ms) if unix_ms <= now_unix_ms.saturating_add(CLOCK_SKEW_MAX_MS) => {
+            return Ok(unix_ms);
+        }
+        Some(_) => format!("{text} is in the future: it is {} now", rfc3339(now_unix_ms)),
+        None => format!(
+            "must be an index, an age like 10m, or a time like 2026-12-31T23:59:00Z, found {text:?}"
+        ),
+    };
+    Err(params::bad_parameter("at", reason))
 }
 
 /// Some keys of a range, in order.
@@ -133,6 +168,30 @@ pub(crate) struct Page {
     count: usize,
     next_cursor: Option<String>,
     index: Option<u64>,
+    cluster_id: String,
+    /// The TTL of each lease of these keys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease_ttls_ms: Option<BTreeMap<String, u64>>,
+    /// Only with `folders=true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    folders: Option<Vec<Folder>>,
+}
+
+/// The keys that have a prefix, which ends with a slash.
+#[skip_serializing_none]
+#[derive(Serialize, JsonSchema)]
+struct Folder {
+    prefix: Option<String>,
+    prefix_base64: Option<String>,
+    count: u64,
+}
+
+/// How a page is encoded.
+#[derive(Clone, Copy)]
+struct PageFormat {
+    is_ndjson: bool,
+    keys_only: bool,
+    has_folders: bool,
 }
 
 /// `GET /v1/kv/{key}`. The headers keep a browser from running a page that somebody has stored, and
@@ -159,10 +218,10 @@ async fn value(app: &App, head: &Parts) -> Result<Response, ApiError> {
     let options = wait_until_fresh(app, head, options).await?;
     let read = match options.at {
         None => app.store.get(&key, options.consistency),
-        Some(at) => {
-            let page = page_at(app, head, (KeyRange::from(&key), 1), at, options.deadline).await?;
-            let read = ReadOutput { value: None, index: Some(at), staleness: None };
-            ReadOutput { value: page.items.into_iter().next().map(|(_, entry)| entry), ..read }
+        at => {
+            let query = ListQuery { keys: (&key).into(), limit: 1, folders_after: None, at };
+            let read = app.store.list(&query, options.consistency)?;
+            read.map(|page| page.items.into_iter().next().map(|(_, entry)| entry))
         }
     };
     let Some(entry) = &read.value else {
@@ -245,20 +304,18 @@ pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response
     let started = Instant::now();
     let (mut params, options) = ReadOptions::parse(&app, &head)?;
     let cursor = params.bytes("cursor").unwrap_or_default();
+    let prefix_len = params.len_of("prefix");
     let keys =
         params.key_range()?.authorize_read(&Access::from_extensions(&app, &head.extensions))?;
     let keys = keys.intersect(parse::decode_cursor(cursor)?, None);
     let (limit, keys_only) = (params.limit()?, params.flag("keys_only", false)?);
+    let has_folders = params.flag("folders", false)?;
     params.refuse_unknown(LIST_PARAMS)?;
+    let is_ndjson = !has_folders && params::accepts(&head.headers, "application/x-ndjson");
     let ReadOptions { consistency, at, deadline, .. } =
         wait_until_fresh(&app, &head, options).await?;
-    let read = match at {
-        None => app.store.list(&keys, limit, consistency),
-        Some(at) => {
-            let value = page_at(&app, &head, (keys, limit), at, deadline).await?;
-            ReadOutput { value, index: Some(at), staleness: None }
-        }
-    };
+    let query = ListQuery { keys, limit, folders_after: has_folders.then_some(prefix_len), at };
+    let read = read_page(&app, &head, (query, consistency), deadline).await?;
     record_read(&app, consistency, ReadResult::Ok, trace_context(&head), started);
     let read = Arc::new(read);
     let revision = read.value.revision;
@@ -267,7 +324,8 @@ pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response
     let mut response = if is_unmodified {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        list_response(&app, read.clone(), &head, keys_only, deadline).await?
+        let format = PageFormat { is_ndjson, keys_only, has_folders };
+        list_response(&app, read.clone(), &head, format, deadline).await?
     };
     // Weak, because the response also has the last applied index.
     let tag = revision.and_then(|revision| HeaderValue::try_from(format!("W/\"{revision}\"")).ok());
@@ -282,16 +340,20 @@ async fn list_response(
     app: &App,
     read: Arc<ReadOutput<ListPage>>,
     head: &Parts,
-    keys_only: bool,
+    format: PageFormat,
     deadline: Instant,
 ) -> Result<Response, ApiError> {
-    let ndjson = params::accepts(&head.headers, "application/x-ndjson");
+    let (ndjson, cluster) = (format.is_ndjson, app.store.identity().cluster);
     let lengths =
         read.value.items.iter().map(|(key, it)| key.as_bytes().len() + it.value().as_bytes().len());
-    let bytes: usize = lengths.sum();
+    let bytes: usize = lengths.chain(read.value.folders.iter().map(|(it, _)| it.len())).sum();
     let next = read.value.next.as_ref().map(fields::page_cursor);
     let encode = move || {
-        if ndjson { encode_ndjson(&read, keys_only) } else { encode_json(&read, keys_only) }
+        if ndjson {
+            encode_ndjson(&read, format.keys_only)
+        } else {
+            encode_json(&read, format, cluster)
+        }
     };
     let text = if bytes > INLINE_MAX_BYTES {
         let budget = request_budget(&head.extensions);
@@ -312,13 +374,22 @@ async fn list_response(
     Ok(response)
 }
 
-fn encode_json(read: &ReadOutput<ListPage>, keys_only: bool) -> String {
-    let items = read.value.items.iter().map(|(key, entry)| item(key, entry, keys_only));
+fn encode_json(read: &ReadOutput<ListPage>, format: PageFormat, cluster: ClusterId) -> String {
+    let ListPage { items, ttls_ms, folders, .. } = &read.value;
+    let items = items.iter().map(|(key, entry)| item(key, entry, format.keys_only));
+    let ttls = ttls_ms.iter().map(|(lease, ttl_ms)| (lease.to_string(), *ttl_ms));
+    let folders = folders.iter().map(|(prefix, count)| {
+        let (prefix, prefix_base64) = fields::text_or_base64(prefix);
+        Folder { prefix, prefix_base64, count: *count }
+    });
     to_json(&Page {
         items: items.collect(),
         count: read.value.items.len(),
         next_cursor: read.value.next.as_ref().map(fields::page_cursor),
         index: read.index.map(Index::get),
+        cluster_id: cluster.to_string(),
+        lease_ttls_ms: (!ttls_ms.is_empty()).then(|| ttls.collect()),
+        folders: format.has_folders.then(|| folders.collect()),
     })
 }
 
@@ -344,8 +415,9 @@ pub(crate) async fn wait_until_fresh(
     let consistency = ensure_fresh(app, head, options).await?;
     // The token may have become invalid before this node was up to date.
     Access::from_extensions(app, &head.extensions).revalidate(app)?;
+    let at = options.at_unix_ms.map(|unix_ms| app.store.index_at(unix_ms)).transpose()?;
     failed.disarm();
-    Ok(ReadOptions { consistency, ..options })
+    Ok(ReadOptions { consistency, at: at.or(options.at), ..options })
 }
 
 /// A stale read becomes linearizable if the state is too old.
@@ -390,17 +462,17 @@ async fn wait_for_index(
     }
 }
 
-/// Some keys of a range, as they were after the entry `at`.
-pub(super) async fn page_at(
+/// Lists keys; on another thread if that may scan many more keys than it returns.
+async fn read_page(
     app: &App,
     head: &Parts,
-    (keys, limit): (KeyRange, usize),
-    at: Index,
+    (query, consistency): (ListQuery, Consistency),
     deadline: Instant,
-) -> Result<ListPage, StoreError> {
-    if keys.single_key().is_some() {
-        return app.store.list_at(&keys, limit, at);
+) -> Result<ReadOutput<ListPage>, StoreError> {
+    let may_scan = query.at.is_some() || query.folders_after.is_some();
+    if !may_scan || query.keys.single_key().is_some() {
+        return app.store.list(&query, consistency);
     }
     let budget = request_budget(&head.extensions);
-    read::run_blocking(app, &budget, deadline, move |store| store.list_at(&keys, limit, at)).await?
+    read::run_blocking(app, &budget, deadline, move |store| store.list(&query, consistency)).await?
 }

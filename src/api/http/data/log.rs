@@ -42,6 +42,11 @@ pub(crate) const LOG_PARAMS: &[Param] = &[
         ParamKind::Number(0, u64::MAX, None),
         "The first index; default: the oldest.",
     ),
+    Param::new(
+        "last",
+        ParamKind::Number(0, u64::MAX, None),
+        "Without `from`: begins this many entries before the end of the log.",
+    ),
     params::LIMIT,
     Param::new("follow", ParamKind::Flag(false), "Whether new entries follow; `limit` is ignored."),
     Param::new(
@@ -56,6 +61,7 @@ pub(crate) const LOG_PARAMS: &[Param] = &[
 pub(crate) async fn log(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
     let mut params = Params::parse(request.uri())?;
     let from = params.number("from", 0, u64::MAX)?.map(Index::new);
+    let last = params.number("last", 0, u64::MAX)?;
     let limit = params.limit()?;
     let follow = params.flag("follow", false)?;
     let keys = params.bytes("prefix").map(KeyRange::prefix);
@@ -64,6 +70,7 @@ pub(crate) async fn log(State(app): State<App>, request: Request) -> Result<Resp
     let access = Access::from_extensions(&app, request.extensions());
     let framing = Framing::from_accept(request.headers());
     let from = feed::resume_index(request.headers())?.or(from);
+    let from = from.or_else(|| app.store.log_tail_start(last?));
     let budget = request_budget(request.extensions());
     let staleness = app.store.staleness();
     let name = format!("log {keys:?} {framing:?}");
@@ -211,7 +218,7 @@ fn encode_entries(entries: &[LogEntry], framing: Framing) -> String {
 #[cfg(test)]
 mod tests {
     use bitacora_state::command::{
-        Command, NewToken, Principal, Proposal, TokenChange, TokenRemovalReason,
+        Command, NewToken, Principal, Proposal, TokenChange, TokenExpiry,
     };
     use bitacora_types::{Position, Rights, Term, TokenId, TokenName};
     use serde_json::{Value as Json, json};
@@ -237,13 +244,10 @@ mod tests {
         };
         let id = TokenId::new(0xab);
         let (name, rights) = ("ci".parse().unwrap(), Rights::default());
-        let new = NewToken { id, name, hash: [7; 32], rights, expires_unix_ms: 3 };
-        let created = json!({"create": "ci", "id": "00000000000000ab"});
+        let new = NewToken { id, name, hash: [7; 32], rights, expiry: TokenExpiry::default() };
+        let created = json!({"action": "create", "name": "ci", "id": "00000000000000ab"});
         assert_eq!(line(TokenChange::Create(new)), head(created));
-        let ended = json!({"end": "00000000000000ab", "why": "revoked"});
-        assert_eq!(
-            line(TokenChange::Remove { id, reason: TokenRemovalReason::Revoked }),
-            head(ended)
-        );
+        let expired = json!({"action": "expire", "id": "00000000000000ab"});
+        assert_eq!(line(TokenChange::Expire { id, expires_unix_ms: 0 }), head(expired));
     }
 }

@@ -4,10 +4,8 @@
 use bitacora_state::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, Txn, TxnKind, TxnOp,
 };
-use bitacora_state::command::{
-    Command, Expiry, NewToken, Operation, Precondition, TokenChange, TokenRemovalReason,
-};
-use bitacora_types::{Key, LeaseId, NodeName, PrincipalName, TokenName, Value};
+use bitacora_state::command::{Command, Expiry, NewToken, Operation, Precondition, TokenChange};
+use bitacora_types::{Key, LeaseId, NodeName, PrincipalName, TokenId, TokenName, Value};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_with::skip_serializing_none;
@@ -36,10 +34,10 @@ pub(crate) struct LogEntryJson {
     voters: Option<Vec<NodeName>>,
     learners: Option<Vec<NodeName>>,
     format: Option<u8>,
-    create: Option<TokenName>,
+    /// Of a token: `create`, `renew`, `rotate`, `revoke` or `expire`.
+    action: Option<&'static str>,
+    name: Option<TokenName>,
     id: Option<String>,
-    end: Option<String>,
-    why: Option<TokenRemovalReason>,
     idempotency_key: Option<String>,
 }
 
@@ -186,13 +184,24 @@ impl From<&Command> for LogEntryJson {
             Command::Upgrade { format } => {
                 Self { format: Some(format.get()), ..new(Kind::Upgrade) }
             }
-            Command::Token(TokenChange::Create(NewToken { id, name, .. })) => {
-                Self { create: Some(name.clone()), id: Some(id.to_string()), ..new(Kind::Token) }
-            }
-            Command::Token(TokenChange::Remove { id, reason: why }) => {
-                Self { end: Some(id.to_string()), why: Some(*why), ..new(Kind::Token) }
+            Command::Token(change) => {
+                let (action, name, id) = describe_token_change(change);
+                let (name, id) = (name.cloned(), id.map(|id| id.to_string()));
+                Self { action: Some(action), name, id, ..new(Kind::Token) }
             }
         }
+    }
+}
+
+fn describe_token_change(
+    change: &TokenChange,
+) -> (&'static str, Option<&TokenName>, Option<TokenId>) {
+    match change {
+        TokenChange::Create(NewToken { id, name, .. }) => ("create", Some(name), Some(*id)),
+        TokenChange::Renew { id, .. } => ("renew", None, Some(*id)),
+        TokenChange::Rotate { new, .. } => ("rotate", Some(&new.name), Some(new.id)),
+        TokenChange::Revoke { name } => ("revoke", Some(name), None),
+        TokenChange::Expire { id, .. } => ("expire", None, Some(*id)),
     }
 }
 

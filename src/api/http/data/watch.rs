@@ -26,7 +26,9 @@ use crate::api::common::feed::{self, Chunks, Feed, Framing};
 use crate::api::common::fields::{EntryFields, Item, KeyFields, item, to_json};
 use crate::api::common::params::{self, Param, ParamKind, Params, TIMEOUT_MAX};
 use crate::api::common::read;
-use crate::store::{KeyChange, Store, StoreError, Subscriber, SubscriptionId};
+use crate::store::{
+    Consistency, KeyChange, ListQuery, Store, StoreError, Subscriber, SubscriptionId,
+};
 
 /// Keys in one line of the current state.
 const STATE_LINE_KEYS: usize = 1000;
@@ -175,7 +177,9 @@ impl Feed for WatchFeed {
         let Some((keys, after)) = self.state.take() else { return Ok(None) };
         let at = after.previous().unwrap_or_default();
         let (range, deadline) = (keys.clone(), Instant::now() + TIMEOUT_MAX);
-        let list = move |store: &Store| store.list_at(&range, STATE_LINE_KEYS, at);
+        let query =
+            ListQuery { keys: range, limit: STATE_LINE_KEYS, folders_after: None, at: Some(at) };
+        let list = move |store: &Store| store.list(&query, Consistency::Stale).map(|it| it.value);
         let page = read::run_blocking(&self.app, &self.budget, deadline, list).await??;
         self.state = page.next.map(|next| (keys.intersect(next.as_bytes().to_vec(), None), after));
         let items = page.items.iter().map(|(key, entry)| item(key, entry, false));

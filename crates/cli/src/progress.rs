@@ -1,0 +1,85 @@
+//! The progress of long work on stderr: a bar on a terminal, otherwise a line every few seconds.
+
+use std::io::{self, Read};
+use std::time::Duration;
+
+use indicatif::{HumanBytes, HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
+
+use super::output;
+
+const LINE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// One step of a command. Its bar disappears when it is dropped.
+pub struct Progress {
+    bar: ProgressBar,
+    format: fn(u64) -> String,
+    last_line: Duration,
+}
+
+impl Progress {
+    /// For a step like `saving`, with `total` bytes if that is known.
+    pub fn bytes(step: &'static str, total: Option<u64>) -> Self {
+        let amount = if total.is_some() { "{bytes}/{total_bytes}" } else { "{bytes}" };
+        Self::new(step, total, amount, |bytes| HumanBytes(bytes).to_string())
+    }
+
+    /// For a step like `importing`, with `total` keys if that is known.
+    pub fn keys(step: &'static str, total: Option<u64>) -> Self {
+        let amount =
+            if total.is_some() { "{human_pos}/{human_len} keys" } else { "{human_pos} keys" };
+        Self::new(step, total, amount, |keys| format!("{} keys", HumanCount(keys)))
+    }
+
+    fn new(
+        step: &'static str,
+        total: Option<u64>,
+        amount: &str,
+        format: fn(u64) -> String,
+    ) -> Self {
+        let template = match total {
+            Some(_) => format!("{{msg}} {{wide_bar}} {amount}, {{eta}} left"),
+            None => format!("{{msg}} {{spinner}} {amount}"),
+        };
+        let style = ProgressStyle::with_template(&template);
+        let bar = ProgressBar::with_draw_target(total, ProgressDrawTarget::stderr())
+            .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+            .with_message(step);
+        Self { bar, format, last_line: Duration::ZERO }
+    }
+
+    /// Adds bytes or keys that are done.
+    pub fn advance(&mut self, amount: usize) {
+        let Self { bar, format, last_line } = self;
+        bar.inc(amount as u64);
+        if bar.is_hidden() && bar.elapsed() >= last_line.saturating_add(LINE_INTERVAL) {
+            *last_line = bar.elapsed();
+            let total = bar.length().map(|total| format!(" of {}", format(total)));
+            let (step, done) = (bar.message(), format(bar.position()));
+            output::print_stderr(&format!("{step}: {done}{}", total.unwrap_or_default()));
+        }
+    }
+
+    /// Prints a line to stderr, above the bar.
+    pub fn print_stderr(&self, text: &str) {
+        self.bar.suspend(|| output::print_stderr(text));
+    }
+
+    /// Counts the bytes that are read.
+    pub fn wrap_read(self, reader: impl Read) -> impl Read {
+        ProgressReader(self, reader)
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        self.bar.finish_and_clear();
+    }
+}
+
+struct ProgressReader<R>(Progress, R);
+
+impl<R: Read> Read for ProgressReader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.1.read(buffer).inspect(|length| self.0.advance(*length))
+    }
+}
