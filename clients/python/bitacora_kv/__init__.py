@@ -2,21 +2,25 @@
 
 from ._async import AsyncClient, AsyncTransaction, connect_async
 from ._errors import Conflict, Error, LockLost, NotAllowed, NotApplied, Unknown
-from ._sessions import Lock
+from ._sessions import Lease, Lock
 from ._sync import Client, Transaction, connect
-from ._values import Item, Value
+from ._values import Ack, At, Item, Receipt, Value
 
 __all__ = [
+    "Ack",
     "AsyncClient",
     "AsyncTransaction",
+    "At",
     "Client",
     "Conflict",
     "Error",
     "Item",
+    "Lease",
     "Lock",
     "LockLost",
     "NotAllowed",
     "NotApplied",
+    "Receipt",
     "Transaction",
     "Unknown",
     "Value",

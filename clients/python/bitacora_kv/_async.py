@@ -14,10 +14,11 @@ from . import _http
 from ._cluster import Cluster, Page, Reply, Request, Steps, value_or_default
 from ._errors import Conflict, Error
 from ._http import Options, Token
-from ._sessions import Blocks, Draft, Feed, Group, Lock, apply
-from ._values import Item, Value
+from ._sessions import Blocks, Draft, Feed, Group, Lease, Lock, apply
+from ._values import At, Item, Receipt, Value
 
 T = TypeVar("T")
+L = TypeVar("L", bound=Lease)
 
 
 def connect_async(
@@ -48,23 +49,36 @@ class AsyncClient:
         """Close all connections."""
         await self._http.aclose()
 
-    async def get(self, key: str, default: Any = None) -> Any:
+    async def get(
+        self, key: str, default: Any = None, *, stale: bool = False, at: At | None = None
+    ) -> Any:
         """Return the value of a key, or the default."""
-        return value_or_default(await self.item(key), default)
+        return value_or_default(await self.item(key, stale=stale, at=at), default)
 
-    async def item(self, key: str) -> Item:
+    async def item(self, key: str, *, stale: bool = False, at: At | None = None) -> Item:
         """Return a key with the index of its last change."""
-        return (await self._run(self._cluster.read(key)))[0]
+        return (await self._run(self._cluster.read(key, at, stale)))[0]
 
     async def put(
-        self, key: str, value: Value, *, ttl: float | None = None, if_index: int | None = None
-    ) -> int:
-        """Set a key, and return the index of this change."""
-        return await self._run(self._cluster.put(key, value, ttl, if_index))
+        self,
+        key: str,
+        value: Value,
+        *,
+        ttl: float | None = None,
+        lease: Lease | None = None,
+        if_index: int | None = None,
+    ) -> Receipt:
+        """Set a key, and return the receipt."""
+        lease_id = lease.id if lease else None
+        return await self._run(self._cluster.put(key, value, ttl, if_index, lease_id))
 
     async def delete(self, key: str) -> bool:
         """Delete a key. Return whether there was one."""
         return await self._run(self._cluster.delete(key))
+
+    async def delete_prefix(self, prefix: str) -> int:
+        """Delete all keys with a prefix, atomically. Return how many there were."""
+        return await self._run(self._cluster.delete_prefix(prefix))
 
     async def add(self, key: str, amount: int = 1) -> int:
         """Add to an integer, and return the new one."""
@@ -74,23 +88,33 @@ class AsyncClient:
         """Make sure that a write does not happen later. Return whether it has changed nothing."""
         return await self._run(self._cluster.cancel(write))
 
-    async def keys(self, prefix: str = "") -> AsyncIterator[str]:
+    async def keys(
+        self, prefix: str = "", *, stale: bool = False, at: At | None = None
+    ) -> AsyncIterator[str]:
         """Return all keys with a prefix, in order."""
-        async for found in self._pages(partial(self._cluster.keys, prefix)):
+        page = partial(self._cluster.items, prefix, stale=stale, at=at, keys_only=True)
+        async for found in self._pages(page):
             yield found.key
 
-    async def items(self, prefix: str = "") -> AsyncIterator[tuple[str, Any]]:
+    async def items(
+        self, prefix: str = "", *, stale: bool = False, at: At | None = None
+    ) -> AsyncIterator[tuple[str, Any]]:
         """Return all keys with a prefix and their values, in order."""
-        async for found in self._pages(partial(self._cluster.items, prefix)):
+        async for found in self._pages(partial(self._cluster.items, prefix, stale=stale, at=at)):
             yield found.key, found.value
 
     def history(self, key: str) -> AsyncIterator[Item]:
         """Return the changes of a key that the nodes still keep, the newest first."""
         return self._pages(partial(self._cluster.history, key))
 
-    async def watch(self, prefix: str = "") -> AsyncIterator[Item]:
-        """Return the current keys with a prefix, then each change, forever."""
-        async for _, items in self._follow(Feed(self._cluster, prefix)):
+    async def watch(
+        self, prefix: str = "", *, from_index: int | None = None
+    ) -> AsyncIterator[Item]:
+        """Return the current keys with a prefix, then each change, forever.
+
+        With `from_index`, return only the changes from this index on.
+        """
+        async for _, items in self._follow(Feed(self._cluster, prefix, from_index)):
             for changed in items:
                 yield changed
 
@@ -101,30 +125,37 @@ class AsyncClient:
             apply(group, keys)
             yield keys.copy()
 
+    def lease(self, ttl: float = 10.0) -> contextlib.AbstractAsyncContextManager[Lease]:
+        """Keep a lease alive during an `async with` block, and revoke it at the end.
+
+        If this program dies, the lease expires after `ttl` seconds.
+        """
+        return self._hold(partial(Lease, self._cluster, ttl))
+
     def lock(
         self, name: str, *, ttl: float = 10.0, wait: float | None = None
     ) -> contextlib.AbstractAsyncContextManager[Lock]:
         """Let only one client or task at a time into an `async with` block."""
-        block = partial(self._locked, name, ttl, wait)
+        block = partial(self._hold, partial(Lock, self._cluster, name, ttl, wait))
         return AsyncLockBlocks(block, asyncio.current_task)
 
     @contextlib.asynccontextmanager
-    async def _locked(self, name: str, ttl: float, wait: float | None) -> AsyncIterator[Lock]:
-        lock = Lock(self._cluster, name, ttl, wait)
+    async def _hold(self, create: Callable[[], L]) -> AsyncIterator[L]:
+        lease = create()
         try:
-            await self._run(lock._take())
-            keep_alive = asyncio.create_task(self._run(lock._keep()))
+            await self._run(lease._take())
+            keep_alive = asyncio.create_task(self._run(lease._keep()))
             try:
-                yield lock
+                yield lease
             finally:
                 keep_alive.cancel()
         except BaseException as error:
             # A task that is cancelled must end soon. The lease expires anyway.
             limit = 1 if isinstance(error, asyncio.CancelledError) else None
             with contextlib.suppress(Error, asyncio.TimeoutError):
-                await asyncio.wait_for(self._run(lock._leave()), limit)
+                await asyncio.wait_for(self._run(lease._leave()), limit)
             raise
-        await self._run(lock._leave())
+        await self._run(lease._leave())
 
     @contextlib.asynccontextmanager
     async def transaction(self) -> AsyncIterator["AsyncTransaction"]:

@@ -16,7 +16,21 @@ from typing import Any, TypeAlias, TypeVar
 from urllib.parse import quote, urlencode
 
 from ._errors import Conflict, NotAllowed, NotApplied, Unknown
-from ._values import Item, Json, Value, encode, item, key_bytes, key_fields
+from ._values import (
+    At,
+    Item,
+    Json,
+    Receipt,
+    Value,
+    encode,
+    item,
+    key_bytes,
+    key_fields,
+    prefix_fields,
+    put,
+    read_query,
+    receipt,
+)
 
 LOCAL = ["http://127.0.0.1:5000", "http://127.0.0.1:5001", "http://127.0.0.1:5002"]
 """The nodes that `bitacora up` starts."""
@@ -204,25 +218,31 @@ class Cluster:
             path,
         )
 
-    def read(self, key: str, at: int | None = None) -> Steps[tuple[Item, int]]:
-        """Read a key, now or after the entry `at`. Also return the index of what was read."""
-        query = {"key": key_bytes(key)} | ({} if at is None else {"at": at})
+    def read(self, key: str, at: At | None = None, stale: bool = False) -> Steps[tuple[Item, int]]:
+        """Read a key. Also return the index of what was read."""
+        query = {"key": key_bytes(key)} | read_query(stale, at)
         response = yield from self.request("GET", "/v1/kv", query)
         found = (
             item(response["items"][0]) if response["items"] else Item(key, None, 0, exists=False)
         )
         return found, response["index"]
 
-    def items(self, prefix: str, cursor: str | None, *, keys_only: bool = False) -> Steps[Page]:
-        """Read some of the keys with a prefix, from `cursor` on."""
-        query = {"prefix": key_bytes(prefix), "limit": PAGE_SIZE, "cursor": cursor or ""}
-        query["keys_only"] = str(keys_only).lower()
+    def items(
+        self,
+        prefix: str,
+        cursor: tuple[str, At | None] | None,
+        *,
+        stale: bool,
+        at: At | None,
+        keys_only: bool = False,
+    ) -> Steps[Page]:
+        """Read some of the keys with a prefix. With `at`, all pages have the index of the first."""
+        start, at = cursor or ("", at)
+        query = {"prefix": key_bytes(prefix), "limit": PAGE_SIZE, "cursor": start}
+        query |= {"keys_only": str(keys_only).lower(), **read_query(stale, at)}
         response = yield from self.request("GET", "/v1/kv", query)
-        return [item(found) for found in response["items"]], response["next_cursor"]
-
-    def keys(self, prefix: str, cursor: str | None) -> Steps[Page]:
-        """Like `items`, without the values."""
-        return self.items(prefix, cursor, keys_only=True)
+        start, at = response["next_cursor"], None if at is None else response["index"]
+        return [item(found) for found in response["items"]], None if start is None else (start, at)
 
     def history(self, key: str, before: int | None) -> Steps[Page]:
         """Read some of the changes of a key, the newest first."""
@@ -234,36 +254,49 @@ class Cluster:
     def commit(self, conditions: list[Json], operations: list[Json]) -> Steps[Json]:
         """Apply all operations if all conditions hold. Return the receipt."""
         transaction = json.dumps({"if": conditions, "then": operations}).encode()
-        receipt = yield from self.request("POST", "/v1/txn", body=transaction, is_write=True)
-        if not receipt["succeeded"]:
+        response = yield from self.request("POST", "/v1/txn", body=transaction, is_write=True)
+        if not response["succeeded"]:
             keys = ", ".join(str(condition.get("key")) for condition in conditions)
             raise Conflict(
                 f"another client has changed what this write depends on ({keys}), so nothing was "
                 "written. Read again, then write again: kv.transact(function) does so for "
                 f"{self.timeout:g} s"
             )
-        return receipt
+        return response
 
-    def put(self, key: str, value: Value, ttl: float | None, if_index: int | None) -> Steps[int]:
-        """Set a key. Return the index of the write."""
+    def put(
+        self, key: str, value: Value, ttl: float | None, if_index: int | None, lease: str | None
+    ) -> Steps[Receipt]:
+        """Set a key."""
         kind, data = encode(value)
         headers = {"Content-Type": kind}
         if if_index is not None:
             headers |= {"If-Match": str(if_index)} if if_index else {"If-None-Match": "*"}
         query = {} if ttl is None else {"ttl": milliseconds(ttl)}
+        query |= {} if lease is None else {"lease": lease}
         path = f"/v1/kv/{quote_key(key)}"
-        receipt = yield from self.request("PUT", path, query, data, headers=headers, is_write=True)
-        return int(receipt["index"])
+        response = yield from self.request("PUT", path, query, data, headers=headers, is_write=True)
+        return receipt(response)
 
     def delete(self, key: str) -> Steps[bool]:
         """Delete a key. Return whether there was one."""
-        receipt = yield from self.commit([], [{"op": "delete", **key_fields(key)}])
-        return bool(receipt["results"][0]["deleted"])
+        response = yield from self.commit([], [{"op": "delete", **key_fields(key)}])
+        return bool(response["results"][0]["deleted"])
+
+    def delete_prefix(self, prefix: str) -> Steps[int]:
+        """Delete the keys with a prefix. Return how many there were."""
+        if prefix == "":
+            raise ValueError("the empty prefix matches all keys; for that: bitacora del --all")
+        response = yield from self.commit([], [{"op": "delete", **prefix_fields(prefix)}])
+        return int(response["results"][0]["deleted"])
 
     def add(self, key: str, amount: int) -> Steps[int]:
         """Add to a number. Return the new one."""
-        operation = {"op": "add", **key_fields(key), "amount": operator.index(amount)}
-        return int((yield from self.commit([], [operation]))["value"])
+        add = {"op": "add", **key_fields(key), "amount": operator.index(amount)}
+        # `add` keeps the content type, so that the number is read as one.
+        create = {"if": [index_condition(key, 0)], "then": [put(key, 0)]}
+        response = yield from self.commit([], [{"op": "txn", "txn": create}, add])
+        return int(response["results"][1]["value"])
 
     def cancel(self, write: str) -> Steps[bool]:
         """Make sure that a write does not happen later. Return whether it has changed nothing."""

@@ -1,5 +1,6 @@
 """Adapts `httpx` to `_cluster`. No `httpx` exception escapes."""
 
+import json
 import os
 import ssl
 from collections.abc import Callable
@@ -19,14 +20,18 @@ Options: TypeAlias = dict[str, Any]
 def prepare(
     urls: str | list[str] | None, timeout: float, token: Token | None, ca_file: str | None
 ) -> tuple[Cluster, Options]:
-    """Validate the connection settings. Defaults come from the environment."""
-    urls = urls or os.environ.get("BITACORA_URL") or LOCAL
+    """Validate the connection settings. Defaults come from the environment, then the login."""
+    urls = urls or os.environ.get("BITACORA_URL") or []
+    nodes = [node.strip() for node in (urls.split(",") if isinstance(urls, str) else urls)]
+    login = _login_for(nodes)
     token = token or os.environ.get("BITACORA_TOKEN")
     if not token and (token_file := os.environ.get("BITACORA_TOKEN_FILE")):
         token = Path(token_file).read_text  # For each request, because the file may change.
+    token = token or login.get("token")
     ca_file = ca_file or os.environ.get("BITACORA_CA_FILE")
-    nodes = urls.split(",") if isinstance(urls, str) else urls
-    nodes = [_normalize_url(node.strip(), is_secure=bool(token or ca_file)) for node in nodes]
+    ca = Path(ca_file).read_text() if ca_file else login.get("ca")
+    nodes = nodes or login.get("urls") or LOCAL
+    nodes = [_normalize_url(node, is_secure=bool(token or ca)) for node in nodes]
     options: Options = {
         # A watch and a client that waits for a lock each have a connection of their own.
         "limits": httpx.Limits(max_connections=None, max_keepalive_connections=20),
@@ -34,9 +39,27 @@ def prepare(
     }
     if token:
         options["auth"] = _bearer_auth(token)
-    if ca_file:
-        options["verify"] = ssl.create_default_context(cadata=Path(ca_file).read_text())
+    if ca:
+        options["verify"] = ssl.create_default_context(cadata=ca)
     return Cluster(nodes, timeout), options
+
+
+def _login_for(nodes: list[str]) -> dict[str, Any]:
+    """Return what `bitacora login` has saved, unless one of these nodes is not among its own."""
+    config = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
+    file = Path(config, "bitacora", "login.json")
+    try:
+        login: dict[str, Any] = json.loads(file.read_bytes())
+        known = {_authority(url) for url in login["urls"]}
+    except OSError:
+        return {}
+    except (ValueError, KeyError, TypeError, AttributeError) as error:
+        raise ValueError(f"{file} is corrupt: run `bitacora login` again") from error
+    return login if known.issuperset(map(_authority, nodes)) else {}
+
+
+def _authority(url: str) -> str:
+    return url.rpartition("://")[2].rstrip("/").lower()
 
 
 def _normalize_url(node: str, *, is_secure: bool) -> str:

@@ -1,4 +1,4 @@
-"""State that spans requests: transactions, locks and watches. No I/O happens here."""
+"""State that spans requests: transactions, leases, locks and watches. No I/O happens here."""
 
 import json
 import logging
@@ -31,7 +31,7 @@ FORGOTTEN = "changes_forgotten"
 LOCK_POLL_SECS = 2.0
 """Seconds that one request waits for a lock."""
 KEEP_ALIVE_MAX_SECS = 3.0
-"""Maximum seconds between two keep-alives of a lock."""
+"""Maximum seconds between two keep-alives of a lease."""
 WATCH_IDLE_TIMEOUT_SECS = 7.0
 """A watch fails over after this long without a line. A node sends one every 5 s."""
 
@@ -85,61 +85,35 @@ def _now() -> float:
     return time.monotonic()
 
 
-class Lock:
-    """A lock, or a position in its queue. It is tied to a lease, which needs keep-alives."""
+class Lease:
+    """A lease. Its keys are deleted when it is revoked, or gets no keep-alive within its TTL."""
 
-    def __init__(self, cluster: Cluster, name: str, ttl: float, wait: float | None) -> None:
-        self.token = 0
-        """Fencing token: increases with each owner. Other systems can refuse a smaller one."""
-        self._cluster, self._name, self._ttl, self._wait = cluster, name, ttl, wait
-        self._lease: str | None = None
+    def __init__(self, cluster: Cluster, ttl: float) -> None:
+        self.id = ""
+        """Its id in the HTTP API."""
+        self._cluster, self._ttl = cluster, ttl
         self._owner = os.getpid()
         self._valid_until = 0.0
 
     @property
     def lost(self) -> bool:
-        """Whether another client may hold the lock now."""
+        """Whether it may have expired. Then another client may hold its lock."""
         return _now() >= self._valid_until
 
     def _take(self) -> Steps[None]:
-        path, holder = (
-            f"/v1/locks/{quote_key(self._name)}",
-            f"{socket.gethostname()}, pid {self._owner}",
-        )
-        deadline = math.inf if self._wait is None else time.monotonic() + self._wait
-        taken = f"another client has the lock {self._name}: try again later, or wait longer"
-        # Read the queue first, because a request for a held lock blocks for a while.
-        if self._wait == 0 and (yield from self._cluster.request("GET", path))["line"]:
-            raise Conflict(taken)
-        while True:
-            if self._lease is None:
-                body = json.dumps({"ttl": milliseconds(self._ttl)}).encode()
-                grant = yield from self._cluster.request("POST", "/v1/leases", body=body)
-                self._lease = grant["lease"]
-            query, remaining = {"lease": self._lease}, deadline - time.monotonic()
-            attempt_timeout = min(max(remaining, BACKOFF_SECS), LOCK_POLL_SECS)
-            try:
-                # With the same lease, a client can retry and keeps its queue position.
-                lock = yield from self._cluster.request(
-                    "POST", path, query, holder.encode(), attempt_timeout=attempt_timeout
-                )
-                self.token = lock["token"]
-                return (yield from self._keep_alive())
-            except NotApplied as error:
-                if error.code == "lease_not_found":
-                    self._lease = None
-                elif error.code != "lock_taken":
-                    raise  # The client may hold the lock anyway, so `_leave` releases it.
-                elif remaining <= attempt_timeout:
-                    raise Conflict(taken) from None
+        sent_at, body = _now(), json.dumps({"ttl": milliseconds(self._ttl)}).encode()
+        self.id = (yield from self._cluster.request("POST", "/v1/leases", body=body))["lease"]
+        self._renewed(sent_at)
 
-    def _keep_alive(self, delay: float = 0.0) -> Steps[None]:
-        sent_at = _now() + delay
-        path = f"/v1/leases/{self._lease}/keepalive"
-        # Always a short timeout: the lease may expire while one node hangs.
-        yield from self._cluster.request("POST", path, attempt_timeout=PATIENCE, delay=delay)
+    def _renewed(self, sent_at: float) -> None:
         # The TTL counts from the request. A tenth of it is a margin for clock drift.
         self._valid_until = sent_at + self._ttl * 0.9
+
+    def _keep_alive(self, delay: float = 0.0) -> Steps[None]:
+        sent_at, path = _now() + delay, f"/v1/leases/{self.id}/keepalive"
+        # Always a short timeout: the lease may expire while one node hangs.
+        yield from self._cluster.request("POST", path, attempt_timeout=PATIENCE, delay=delay)
+        self._renewed(sent_at)
 
     def _keep(self) -> Steps[None]:
         """Send keep-alives until the lease is gone."""
@@ -152,19 +126,65 @@ class Lock:
                     self._valid_until = 0.0
                     return
 
+    def _revoke(self) -> Steps[int | None]:
+        """Return the number of deleted keys. None: the lease is left to expire."""
+        lease, self._valid_until = self.id, 0.0
+        if not lease or self._owner != os.getpid():  # A forked process leaves it to its parent.
+            return None
+        try:
+            response = yield from self._cluster.commit([], [{"op": "revoke", "lease": lease}])
+        except Error:
+            return None
+        return int(response["results"][0]["deleted"] or 0)
+
+    def _leave(self) -> Steps[None]:
+        yield from self._revoke()
+
+
+class Lock(Lease):
+    """A lock, or a position in its queue. It is a key of a lease."""
+
+    def __init__(self, cluster: Cluster, name: str, ttl: float, wait: float | None) -> None:
+        super().__init__(cluster, ttl)
+        self.token = 0
+        """Fencing token: increases with each owner. Other systems can refuse a smaller one."""
+        self._name, self._wait = name, wait
+
+    def _take(self) -> Steps[None]:
+        path, holder = (
+            f"/v1/locks/{quote_key(self._name)}",
+            f"{socket.gethostname()}, pid {self._owner}",
+        )
+        deadline = math.inf if self._wait is None else time.monotonic() + self._wait
+        taken = f"another client has the lock {self._name}: try again later, or wait longer"
+        # Read the queue first, because a request for a held lock blocks for a while.
+        if self._wait == 0 and (yield from self._cluster.request("GET", path))["line"]:
+            raise Conflict(taken)
+        while True:
+            if not self.id:
+                yield from super()._take()
+            query, remaining = {"lease": self.id}, deadline - time.monotonic()
+            attempt_timeout = min(max(remaining, BACKOFF_SECS), LOCK_POLL_SECS)
+            try:
+                # With the same lease, a client can retry and keeps its queue position.
+                lock = yield from self._cluster.request(
+                    "POST", path, query, holder.encode(), attempt_timeout=attempt_timeout
+                )
+                self.token = lock["token"]
+                return (yield from self._keep_alive())
+            except NotApplied as error:
+                if error.code == "lease_not_found":
+                    self.id = ""
+                elif error.code != "lock_taken":
+                    raise  # The client may hold the lock anyway, so `_leave` releases it.
+                elif remaining <= attempt_timeout:
+                    raise Conflict(taken) from None
+
     def _leave(self) -> Steps[None]:
         """Release the lock. Fails if it was lost before."""
-        if self._lease is None:
-            return
-        was_held, revoke = not self.lost, {"op": "revoke", "lease": self._lease}
-        self._lease = None
-        try:
-            if self._owner == os.getpid():  # A forked process must not release its parent's lock.
-                receipt = yield from self._cluster.commit([], [revoke])
-                was_held = bool(receipt["results"][0]["deleted"])
-        except Error:
-            pass  # The lease expires anyway.
-        if not was_held:
+        was_held = not self.lost
+        deleted = yield from self._revoke()
+        if self.id and not (was_held if deleted is None else deleted):
             raise LockLost(
                 f"the lock {self._name} expired inside its block, because no node could be "
                 "reached in time or this program was paused. Another client may have had the lock "
@@ -194,9 +214,16 @@ class Blocks(Generic[Block]):
 class Feed:
     """The keys with a prefix: their current state, then each change, from any node."""
 
-    def __init__(self, cluster: Cluster, prefix: str, *, restarts: bool = False) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        prefix: str,
+        from_index: int | None = None,
+        *,
+        restarts: bool = False,
+    ) -> None:
         self._cluster, self._prefix, self._restarts = cluster, prefix, restarts
-        self._next: int | None = None
+        self._next = from_index
         self._state: list[Item] = []
         self._buffer = b""
         self._url, self._delay = "", 0.0
@@ -253,8 +280,8 @@ class Feed:
                 self._next = None
             elif self._forgotten >= len(self._cluster.urls):
                 raise NotApplied(
-                    "this watch was disconnected for so long that changes were compacted. "
-                    "Watch again: a new watch starts with the current keys",
+                    f"the changes from index {self._next} on are no longer kept. Watch again "
+                    "without from_index: that starts with the current keys",
                     FORGOTTEN,
                 )
         elif now >= self._warn_at:

@@ -15,10 +15,11 @@ from . import _http
 from ._cluster import MISSING, Cluster, Page, Reply, Request, Steps, value_or_default
 from ._errors import Conflict, Error
 from ._http import Options, Token
-from ._sessions import Blocks, Draft, Feed, Group, Lock, apply
-from ._values import Item, Value
+from ._sessions import Blocks, Draft, Feed, Group, Lease, Lock, apply
+from ._values import At, Item, Receipt, Value
 
 T = TypeVar("T")
+L = TypeVar("L", bound=Lease)
 
 
 def connect(
@@ -31,11 +32,12 @@ def connect(
     """Return a client for the nodes at `urls`.
 
     By default, these are the nodes in the variable BITACORA_URL, separated by commas, or those of
-    `bitacora up`. Each call takes at most about `timeout` seconds, except waiting for a lock.
+    `bitacora login`, or those of `bitacora up`. Each call takes at most about `timeout` seconds,
+    except waiting for a lock.
 
     A secure cluster needs a `token`, or a function that returns the current one, and `ca_file`, the
     file with its CA certificate. By default, they come from BITACORA_TOKEN or the file that
-    BITACORA_TOKEN_FILE names, and from BITACORA_CA_FILE.
+    BITACORA_TOKEN_FILE names, and from BITACORA_CA_FILE, or else from `bitacora login`.
     """
     return Client(*_http.prepare(urls, timeout, token, ca_file))
 
@@ -81,27 +83,45 @@ class Client:
     def __iter__(self) -> Iterator[str]:
         return self.keys()
 
-    def get(self, key: str, default: Any = None) -> Any:
-        """Return the value of a key, or the default."""
-        return value_or_default(self.item(key), default)
+    def get(
+        self, key: str, default: Any = None, *, stale: bool = False, at: At | None = None
+    ) -> Any:
+        """Return the value of a key, or the default.
 
-    def item(self, key: str) -> Item:
+        With `stale`, one node responds from its own state, even without a leader. `at` reads an
+        earlier state: after an index, at a `datetime`, or a `timedelta` ago.
+        """
+        return value_or_default(self.item(key, stale=stale, at=at), default)
+
+    def item(self, key: str, *, stale: bool = False, at: At | None = None) -> Item:
         """Return a key with the index of its last change."""
-        return self._run(self._cluster.read(key))[0]
+        return (self._run(self._cluster.read(key, at, stale)))[0]
 
     def put(
-        self, key: str, value: Value, *, ttl: float | None = None, if_index: int | None = None
-    ) -> int:
-        """Set a key, and return the index of this change.
+        self,
+        key: str,
+        value: Value,
+        *,
+        ttl: float | None = None,
+        lease: Lease | None = None,
+        if_index: int | None = None,
+    ) -> Receipt:
+        """Set a key, and return the receipt.
 
-        With `ttl`, the key expires after that many seconds unless overwritten. With `if_index`, the
-        last change of the key must have this index (0: there must be no such key), else `Conflict`.
+        With `ttl`, the key expires after that many seconds unless overwritten. With `lease`, it is
+        deleted when that ends. With `if_index`, the last change of the key must have this index
+        (0: there must be no such key), else `Conflict`.
         """
-        return self._run(self._cluster.put(key, value, ttl, if_index))
+        lease_id = lease.id if lease else None
+        return self._run(self._cluster.put(key, value, ttl, if_index, lease_id))
 
     def delete(self, key: str) -> bool:
         """Delete a key. Return whether there was one."""
         return self._run(self._cluster.delete(key))
+
+    def delete_prefix(self, prefix: str) -> int:
+        """Delete all keys with a prefix, atomically. Return how many there were."""
+        return self._run(self._cluster.delete_prefix(prefix))
 
     def add(self, key: str, amount: int = 1) -> int:
         """Add to an integer, and return the new one. A missing key counts as 0."""
@@ -114,22 +134,28 @@ class Client:
         """
         return self._run(self._cluster.cancel(write))
 
-    def keys(self, prefix: str = "") -> Iterator[str]:
+    def keys(self, prefix: str = "", *, stale: bool = False, at: At | None = None) -> Iterator[str]:
         """Return all keys with a prefix, in order."""
-        return (found.key for found in self._pages(partial(self._cluster.keys, prefix)))
+        page = partial(self._cluster.items, prefix, stale=stale, at=at, keys_only=True)
+        return (found.key for found in self._pages(page))
 
-    def items(self, prefix: str = "") -> Iterator[tuple[str, Any]]:
+    def items(
+        self, prefix: str = "", *, stale: bool = False, at: At | None = None
+    ) -> Iterator[tuple[str, Any]]:
         """Return all keys with a prefix and their values, in order."""
-        found = self._pages(partial(self._cluster.items, prefix))
+        found = self._pages(partial(self._cluster.items, prefix, stale=stale, at=at))
         return ((item.key, item.value) for item in found)
 
     def history(self, key: str) -> Iterator[Item]:
         """Return the changes of a key that the nodes still keep, the newest first."""
         return self._pages(partial(self._cluster.history, key))
 
-    def watch(self, prefix: str = "") -> Iterator[Item]:
-        """Return the current keys with a prefix, then each change, forever."""
-        for _, items in self._follow(Feed(self._cluster, prefix)):
+    def watch(self, prefix: str = "", *, from_index: int | None = None) -> Iterator[Item]:
+        """Return the current keys with a prefix, then each change, forever.
+
+        With `from_index`, return only the changes from this index on.
+        """
+        for _, items in self._follow(Feed(self._cluster, prefix, from_index)):
             yield from items
 
     def mirror(self, prefix: str = "") -> Iterator[dict[str, Any]]:
@@ -139,6 +165,13 @@ class Client:
             apply(group, keys)
             yield keys.copy()
 
+    def lease(self, ttl: float = 10.0) -> contextlib.AbstractContextManager[Lease]:
+        """Keep a lease alive during a `with` block, and revoke it at the end.
+
+        If this program dies, the lease expires after `ttl` seconds.
+        """
+        return self._hold(partial(Lease, self._cluster, ttl))
+
     def lock(
         self, name: str, *, ttl: float = 10.0, wait: float | None = None
     ) -> contextlib.AbstractContextManager[Lock]:
@@ -147,24 +180,24 @@ class Client:
         `wait` is how many seconds to wait for others; then the error is `Conflict`. If this program
         dies, the lock expires after `ttl` seconds.
         """
-        block = partial(self._locked, name, ttl, wait)
+        block = partial(self._hold, partial(Lock, self._cluster, name, ttl, wait))
         return LockBlocks(block, threading.get_ident)
 
     @contextlib.contextmanager
-    def _locked(self, name: str, ttl: float, wait: float | None) -> Iterator[Lock]:
-        lock, done = Lock(self._cluster, name, ttl, wait), threading.Event()
-        keep_alive = threading.Thread(target=self._keep, args=(lock, done), daemon=True)
+    def _hold(self, create: Callable[[], L]) -> Iterator[L]:
+        lease, done = create(), threading.Event()
+        keep_alive = threading.Thread(target=self._keep, args=(lease, done), daemon=True)
         try:
-            self._run(lock._take())
+            self._run(lease._take())
             keep_alive.start()
-            yield lock
+            yield lease
         except BaseException:
             done.set()
             with contextlib.suppress(Error):
-                self._run(lock._leave())
+                self._run(lease._leave())
             raise
         done.set()
-        self._run(lock._leave())
+        self._run(lease._leave())
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator["Transaction"]:
@@ -212,8 +245,8 @@ class Client:
                 reply = _http.no_reply(error)
             feed.ended(reply)
 
-    def _keep(self, lock: Lock, done: threading.Event) -> None:
-        steps = lock._keep()
+    def _keep(self, lease: Lease, done: threading.Event) -> None:
+        steps = lease._keep()
         with contextlib.suppress(StopIteration):
             request = next(steps)
             while not done.wait(request.delay):

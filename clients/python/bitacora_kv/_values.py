@@ -7,11 +7,14 @@ import base64
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
 from typing import Any, TypeAlias
 
 Json: TypeAlias = dict[str, Any]
 Value: TypeAlias = str | bytes | bool | int | float | Mapping[str, Any] | Sequence[Any] | None
 """A storable value: text, bytes, or anything that `json.dumps` takes."""
+At: TypeAlias = int | datetime | timedelta
+"""An earlier state: after an index, at a time, or this long ago."""
 
 
 @dataclass(frozen=True)
@@ -23,6 +26,51 @@ class Item:
     index: int
     """The position in the log of the key's last change. 0: there is no such key."""
     exists: bool = True
+
+
+@dataclass(frozen=True)
+class Ack:
+    """One voter in a receipt."""
+
+    node: str
+    role: str
+    """`leader` or `follower`."""
+    state: str
+    """`durable`, or `pending`, which is not an error."""
+    ms: float | None
+    """Milliseconds from the proposal until the write was on the disk of this node."""
+
+
+@dataclass(frozen=True)
+class Receipt:
+    """A committed write: its position in the log, and which nodes have it on disk."""
+
+    index: int
+    term: int
+    acks: tuple[Ack, ...]
+    quorum: int
+    """How many of the `acks` are a majority."""
+
+
+def receipt(document: Json) -> Receipt:
+    """Parse the response to a write."""
+    acks = (Ack(it["node"], it["role"], it["state"], it.get("ms")) for it in document["acks"])
+    return Receipt(document["index"], document["term"], tuple(acks), document["quorum"])
+
+
+def read_query(stale: bool, at: At | None) -> Json:
+    """Return the parameters of a read."""
+    query: Json = {"consistency": "stale"} if stale else {}
+    if isinstance(at, datetime):
+        return query | {"at": at.astimezone(timezone.utc).isoformat()}
+    if isinstance(at, timedelta):
+        return query | {"at": f"{at // timedelta(milliseconds=1)}ms"}
+    return query if at is None else query | {"at": at}
+
+
+def prefix_fields(prefix: str) -> Json:
+    """Return a prefix as fields of a JSON object."""
+    return _fields("prefix", key_bytes(prefix))
 
 
 def key_fields(key: str) -> Json:
@@ -78,18 +126,13 @@ def _data(document: Json, name: str) -> bytes:
 def _decode(data: bytes, content_type: str) -> Any:
     kind = content_type.partition(";")[0].strip().lower()
     is_json = kind == "application/json" or kind.endswith("+json")
-    is_text = kind.startswith("text/")
-    if kind and not is_json and not is_text:
+    if kind and not is_json and not kind.startswith("text/"):
         return data
     try:
         text = data.decode()
     except UnicodeDecodeError:
         return data
-    if is_text:
-        return text
     try:
-        value = json.loads(text)
+        return json.loads(text) if is_json else text
     except (ValueError, RecursionError):
         return text
-    # Without a type, 1.10 may be a version.
-    return text if not kind and isinstance(value, float) else value

@@ -1,11 +1,18 @@
 """A cluster for all tests, and a client for an empty store."""
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from cluster import TIMEOUT_S, Cluster
 
 import bitacora_kv
+
+
+@pytest.fixture(autouse=True)
+def no_login(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the login of the developer out of the tests."""
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
 
 
 @pytest.fixture(scope="session")

@@ -4,9 +4,12 @@ import asyncio
 import json
 import os
 import urllib.request
+from datetime import datetime, timedelta
+from itertools import islice
+from pathlib import Path
 
 import pytest
-from cluster import TIMEOUT_S, Cluster
+from cluster import TIMEOUT_S, Cluster, eventually
 
 import bitacora_kv
 from bitacora_kv import Client, Conflict, Item, LockLost, NotApplied, Value
@@ -35,7 +38,7 @@ def test_a_value_comes_back_with_its_type(kv: Client, value: Value) -> None:
     assert dict(kv.items()) == {"key": value}
 
 
-def test_a_value_that_was_stored_without_a_type_comes_back_as_what_it_looks_like(
+def test_a_value_that_was_stored_without_a_type_is_text_or_bytes(
     kv: Client, cluster: Cluster
 ) -> None:
     def curl(value: bytes) -> object:
@@ -43,8 +46,8 @@ def test_a_value_that_was_stored_without_a_type_comes_back_as_what_it_looks_like
         urllib.request.urlopen(put, timeout=5).close()
         return kv["key"]
 
-    assert [curl(b'{"a": 1}'), curl(b"12"), curl(b"true")] == [{"a": 1}, 12, True]
-    assert [curl(b"blue"), curl(b"1.10"), curl(b"")] == ["blue", "1.10", ""]
+    for text in ('{"a": 1}', "10115", "01067", "true", "blue", ""):
+        assert curl(text.encode()) == text
     assert curl(b"\xff") == b"\xff"
 
 
@@ -75,19 +78,71 @@ def test_lists_have_all_pages(kv: Client) -> None:
 
 def test_a_write_can_depend_on_the_last_change(kv: Client) -> None:
     assert kv.item("a") == Item("a", None, 0, exists=False)
-    first = kv.put("a", 1, if_index=0)
+    first = kv.put("a", 1, if_index=0).index
     assert kv.item("a") == Item("a", 1, first)
     with pytest.raises(Conflict, match="read the key before you try again"):
         kv.put("a", 2, if_index=0)
-    second = kv.put("a", 2, if_index=first)
+    second = kv.put("a", 2, if_index=first).index
     assert kv.add("a", 5) == 7
     assert [found.value for found in kv.history("a")][:3] == [7, 2, 1]
     assert [found.index for found in kv.history("a")][1:3] == [second, first]
 
 
+def test_a_receipt_names_a_majority(kv: Client) -> None:
+    receipt = kv.put("a", 1)
+    durable = [ack for ack in receipt.acks if ack.state == "durable" and ack.ms is not None]
+    assert (len(receipt.acks), receipt.quorum) == (3, 2)
+    assert len(durable) >= 2
+
+
+def test_a_new_counter_is_read_as_a_number(kv: Client) -> None:
+    assert (kv.add("a"), kv["a"]) == (1, 1)
+
+
+def test_a_deleted_prefix_is_read_as_it_was(kv: Client) -> None:
+    with kv.transaction() as t:
+        for number in range(1500):
+            t[f"app/{number:04}"] = number
+    index, before = kv.put("apple", 1).index, datetime.now()
+    eventually("the clock advances", lambda: datetime.now() > before + timedelta(milliseconds=2))
+    assert kv.delete_prefix("app/") == 1500
+    assert list(kv) == ["apple"]
+    assert len(list(kv.keys("app/", at=index))) == len(dict(kv.items("app/", at=before))) == 1500
+    assert kv.get("app/0001", at=timedelta(0)) is None
+    changes = kv.watch("app", from_index=index)
+    assert (next(changes).key, next(changes).exists) == ("apple", False)
+    with pytest.raises(ValueError, match="all keys"):
+        kv.delete_prefix("")
+
+
+def test_a_stale_read_needs_no_majority(tmp_path: Path) -> None:
+    with Cluster(tmp_path) as cluster, bitacora_kv.connect(cluster.urls[:1], 1) as kv:
+        with bitacora_kv.connect(cluster.urls[:1], TIMEOUT_S) as patient:
+            patient["a"] = 1
+            assert patient["a"] == 1
+        for node in cluster.nodes[1:]:
+            node.kill()
+        with pytest.raises(NotApplied):
+            kv["a"]
+        assert (kv.get("a", stale=True), list(kv.keys(stale=True))) == (1, ["a"])
+
+
+def test_a_lease_lasts_as_long_as_its_block(kv: Client) -> None:
+    with kv.lease(ttl=3) as lease:
+        changes = kv.watch(from_index=kv.put("own", 1, lease=lease).index + 1)
+        kv.put("later", 1, ttl=4)
+        assert [(found.key, found.exists) for found in islice(changes, 2)] == [
+            ("later", True),
+            ("later", False),
+        ]
+        assert "own" in kv
+    assert lease.lost
+    assert "own" not in kv
+
+
 def test_a_key_with_a_ttl_expires(kv: Client) -> None:
     changes = kv.watch("session/")
-    index = kv.put("session/ana", "here", ttl=1)
+    index = kv.put("session/ana", "here", ttl=1).index
     assert next(changes) == Item("session/ana", "here", index)
     ended = next(changes)
     assert (ended.key, ended.exists) == ("session/ana", False)
@@ -210,7 +265,7 @@ def test_the_asynchronous_client_does_the_same(kv: Client, cluster: Cluster) -> 
         return "done"
 
     async def use(other: bitacora_kv.AsyncClient) -> None:
-        first = await other.put("a", 1, if_index=0)
+        first = (await other.put("a", 1, if_index=0)).index
         assert await other.item("a") == Item("a", 1, first)
         assert await other.add("a") == 2
         assert await other.transact(change) == "done"
@@ -225,6 +280,12 @@ def test_the_asynchronous_client_does_the_same(kv: Client, cluster: Cluster) -> 
         assert ((await anext(changes)).value, await anext(copies)) == (4, {"a": 4})
         assert await other.delete("a")
         assert ((await anext(changes)).exists, await anext(copies)) == (False, {})
+        assert await other.get("a", at=first) == 1
+        assert (await anext(other.watch("a", from_index=first))).value == 1
+        async with other.lease() as lease:
+            await other.put("b/1", 1, lease=lease)
+            await other.put("b/2", 2)
+        assert await other.delete_prefix("b/") == 1
         async with other.lock("lock") as lock:
             assert not lock.lost
             with pytest.raises(Conflict):

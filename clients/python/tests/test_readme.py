@@ -1,4 +1,4 @@
-"""Runs the programs of README.md as a reader would. The recipes run while nodes fail."""
+"""Runs the programs of README.md and of the recipes as a reader would, while nodes fail."""
 
 import ast
 import contextlib
@@ -7,6 +7,7 @@ import re
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -21,7 +22,8 @@ import bitacora_kv
 from bitacora_kv import Client, Conflict, Unknown
 
 PAGE = (Path(__file__).parents[1] / "README.md").read_text()
-BLOCKS = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+RECIPES = (Path(__file__).parents[3] / "docs" / "recipes.md").read_text()
+BLOCKS = re.findall(r"^```python\n(.*?)^```", PAGE + RECIPES, re.MULTILINE | re.DOTALL)
 QUEUE = next(block for block in BLOCKS if "def work" in block)
 
 
@@ -178,3 +180,50 @@ def test_no_money_is_created_or_lost(page: dict[str, Any], kv: Client, cluster: 
     assert (kv["ana"], kv["luis"]) == (100 - sum(moved), 100 + sum(moved))
     with pytest.raises(ValueError, match="ana does not have 1000"):
         page["transfer"]("ana", "luis", 1000)
+
+
+def test_one_program_leads_until_it_ends(page: dict[str, Any], cluster: Cluster) -> None:
+    steps: list[tuple[int, str]] = []
+    ended: set[str] = set()
+
+    def program(name: str) -> None:
+        def step(token: int) -> None:
+            if name in ended:
+                raise Over
+            steps.append((token, name))
+            time.sleep(0.01)
+
+        with pytest.raises(Over):
+            page["lead"](step)
+
+    with ThreadPoolExecutor() as pool:
+        programs = [pool.submit(program, name) for name in ("ana", "luis")]
+        try:
+            cluster.kill_leaders(lambda: len(steps))
+            ended.add(steps[-1][1])
+            eventually("the other one leads", lambda: steps[-1][1] not in ended)
+        finally:
+            ended |= {"ana", "luis"}
+        for one in programs:
+            one.result(TIMEOUT_S)
+    assert steps == sorted(steps)
+    assert len(set(steps)) == len(dict(steps)), "a token has one owner"
+
+
+def test_a_service_is_registered_while_it_runs(
+    page: dict[str, Any], kv: Client, cluster: Cluster
+) -> None:
+    def serve() -> None:
+        cluster.kill_leader()
+        assert dict(kv.items("services/")) == {"services/web": "host1:80"}
+
+    page["register"]("web", "host1:80", serve)
+    assert list(kv.keys("services/")) == []
+
+
+def test_ten_requests_pass_in_a_minute(page: dict[str, Any], cluster: Cluster) -> None:
+    page["time"] = Mock(time=lambda: 600)
+    passed = [page["allow"]("ana") for _ in range(5)]
+    cluster.kill_leader()
+    passed += [page["allow"]("ana") for _ in range(7)]
+    assert passed == [True] * 10 + [False] * 2

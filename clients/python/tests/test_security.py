@@ -110,3 +110,15 @@ def test_the_environment_can_configure_everything(
                 await kv.get("other")
 
     asyncio.run(main())
+
+
+def test_the_login_is_used_only_for_its_nodes(
+    secure: SecureNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bitacora("login", secure.url, "--secret", Path(secure.ca_file).with_name("cluster.secret"))
+    monkeypatch.delenv("BITACORA_URL", raising=False)
+    with bitacora_kv.connect(timeout=TIMEOUT_S) as kv:
+        assert kv.put("login", 1).quorum == 1
+    other_name = f"localhost:{secure.node.port}"
+    with bitacora_kv.connect(other_name, TIMEOUT_S) as kv, pytest.raises(NotAllowed):
+        kv["login"]
