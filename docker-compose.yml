@@ -42,6 +42,9 @@ x-node-environment: &node-environment
   # safe here, because the ports are local and the data is for tests. Do not set it on a node with
   # important data: docs/faults.md.
   BITACORA_ENABLE_FAULTS: "true"
+  # The published ports, so that the web UI can fail over to another node.
+  BITACORA_WEB_ORIGINS: "http://127.0.0.1:${BITACORA_NODE1_PORT:-5000},\
+    http://127.0.0.1:${BITACORA_NODE2_PORT:-5001},http://127.0.0.1:${BITACORA_NODE3_PORT:-5002}"
   OTEL_SERVICE_NAME: bitacora
   OTEL_EXPORTER_OTLP_ENDPOINT: http://jaeger:4318
   OTEL_EXPORTER_OTLP_PROTOCOL: http/protobuf

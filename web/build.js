@@ -42,7 +42,6 @@ const policy = [
     "default-src 'none'",
     `script-src ${hash(script)}`,
     `style-src ${hash(style)}`,
-    "connect-src 'self'",
     'img-src data:',
     "base-uri 'none'",
     "form-action 'none'",

@@ -9,10 +9,17 @@ export default defineConfig({
     timeout: 180_000,
     expect: { timeout: 30_000 },
     reporter: 'list',
+    projects: [
+        { name: '1366', use: { viewport: { width: 1366, height: 768 } } },
+        {
+            name: '1920',
+            use: { viewport: { width: 1920, height: 1080 } },
+            testMatch: 'console.spec.ts',
+        },
+    ],
     use: {
         actionTimeout: 30_000,
         locale: 'en-GB',
-        viewport: { width: 1360, height: 800 },
         permissions: ['clipboard-read', 'clipboard-write'],
         // One test shows the animation. The others see its end at once.
         contextOptions: { reducedMotion: 'reduce' },

@@ -4,7 +4,7 @@ use crate::support;
 
 use serde_json::{Value as Json, json};
 use support::cluster::{Cluster, Node, SLOW_ELECTIONS};
-use support::http::{delete, get, post, put};
+use support::http::{Request, delete, get, post, put};
 use support::{WAIT_TIMEOUT, eventually};
 
 /// The members with their activity, as a node reports them.
@@ -89,4 +89,27 @@ fn a_node_injects_lists_and_clears_a_fault_on_a_disconnected_peer() {
     gateway.send(&delete("/v1/faults?node=node3&timeout=30s")).expect_status(200);
     assert_eq!(other.heartbeat()["faults"], json!([]));
     assert_eq!(gateway.send(&post("/v1/faults?node=node9", fault)).code(), "no_such_member");
+}
+
+#[test]
+fn only_the_pages_of_members_may_use_another_node() {
+    let cluster = Cluster::start_three();
+    let (node, member) = (&cluster.nodes[cluster.followers()[0]], &cluster.nodes[cluster.leader()]);
+    let page = node.send(&get("/").header("Accept", "text/html"));
+    assert!(page.header("content-security-policy").unwrap().contains(&member.url()), "{page}");
+    let send = |origin: &str| {
+        let preflight = Request::new("OPTIONS", "/v1/kv/a").header("Origin", origin);
+        let preflight = preflight.header("Access-Control-Request-Method", "PUT");
+        [preflight, put("/v1/kv/a", "1").header("Origin", origin)].map(|request| {
+            let response = node.send(&request);
+            (response.status, response.header("access-control-allow-origin") == Some(origin))
+        })
+    };
+    for origin in [member.url(), format!("http://localhost:{}", member.port)] {
+        assert_eq!(send(&origin), [(200, true); 2], "{origin}");
+    }
+    let other_scheme = member.url().replace("http", "https");
+    for origin in ["http://127.0.0.1:1", "http://evil.example", "null", &other_scheme] {
+        assert_eq!(send(origin), [(403, false); 2], "{origin}");
+    }
 }

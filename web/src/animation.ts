@@ -6,15 +6,26 @@ import { ms, t, type LazyText } from './i18n';
 /** A pre-vote that is older than this belongs to an earlier attempt. */
 const PRE_VOTE_MAX_MS = 2000;
 
+export interface Message {
+    from: string;
+    to: string;
+    start: number;
+    end: number;
+    isResponse: boolean;
+    label: LazyText;
+}
+
 /** Times are milliseconds since the start of the animation. */
 export interface Animation {
     id: string;
     kind: 'write' | 'election';
     title: LazyText;
+    /** The log entry of a write. */
+    index?: number;
     /** A step without a time has not happened. */
     steps: { at?: number; text: LazyText; isGoal?: boolean }[];
     /** Messages between nodes. */
-    messages: { from: string; to: string; start: number; end: number; isResponse: boolean }[];
+    messages: Message[];
     /** What a node shows from a time on. */
     badges: { node: string; at: number; text: LazyText; isDone?: boolean }[];
 }
@@ -25,11 +36,16 @@ const sortSteps = (animation: Animation): Animation => ({
 });
 
 /** A request and its response. Only their sum is measured, so each gets half of it. */
-function roundTrip(from: string, to: string, [start, end]: [number, number], processingMs = 0) {
+function roundTrip(
+    [from, to]: [string, string],
+    [start, end]: [number, number],
+    labels: [LazyText, LazyText],
+    processingMs = 0,
+) {
     const oneWayMs = Math.max(end - start - processingMs, 0) / 2;
     return [
-        { from, to, start, end: start + oneWayMs, isResponse: false },
-        { from: to, to: from, start: end - oneWayMs, end, isResponse: true },
+        { from, to, start, end: start + oneWayMs, isResponse: false, label: labels[0] },
+        { from: to, to: from, start: end - oneWayMs, end, isResponse: true, label: labels[1] },
     ] as const;
 }
 
@@ -45,6 +61,7 @@ export function animateWrite(write: Write, members: Member[]): Animation {
     const animation: Animation = {
         id: `write ${write.term} ${index}`,
         kind: 'write',
+        index,
         title: () => t(`A write: entry ${index}`, `Una escritura: entrada ${index}`),
         steps: [{ at: 0, text: () => t(`${leader} proposes it`, `${leader} la propone`) }],
         messages: [],
@@ -65,7 +82,7 @@ export function animateWrite(write: Write, members: Member[]): Animation {
 }
 
 function addVoter(
-    { steps, messages, badges }: Animation,
+    { steps, messages, badges, index }: Animation,
     leader: string,
     ack: Ack,
     syncMs?: number,
@@ -93,7 +110,12 @@ function addVoter(
         syncMs === undefined ? '' : ` (${t('fsync', 'guardar')}:\u00a0${ms(syncMs)})`;
     const text = () => t(`${node} has it on disk`, `${node} la tiene en disco`) + disk();
     steps.push({ at, text });
-    const [request, response] = roundTrip(leader, node, [sent ?? 0, at], syncMs);
+    const [request, response] = roundTrip(
+        [leader, node],
+        [sent ?? 0, at],
+        [() => t(`append ${index}`, `añade ${index}`), () => t('on disk', 'en disco')],
+        syncMs,
+    );
     messages.push(request, response);
     badges.push({ node, at: request.end, text: syncing });
     badges.push({ node, at: response.start, text: onDisk, isDone: true });
@@ -163,7 +185,14 @@ function addVote(
         return;
     }
     const at = start + vote.ms;
-    const [request, response] = roundTrip(candidate, voter, [start, at]);
+    const [request, response] = roundTrip(
+        [candidate, voter],
+        [start, at],
+        [
+            () => (pre_vote ? t('pre-vote?', '¿votarías?') : t('vote?', '¿me votas?')),
+            () => (granted ? t('yes', 'sí') : 'no'),
+        ],
+    );
     messages.push(request, response);
     const text = () => {
         if (!granted) return t(`${voter} denies its vote`, `${voter} dice que no`);

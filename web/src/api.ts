@@ -1,4 +1,4 @@
-// Requests to the node that served the UI. The UI contacts no other host.
+// Requests to one node: the one that served the UI, or another member after a failover.
 
 import { useEffect, useState } from 'preact/hooks';
 import { fromText } from './bytes';
@@ -10,12 +10,32 @@ export function setToken(text: string) {
     token = text;
 }
 
+let origin = location.origin;
+
+/** Sends the request to all these origins, and from now on uses the first whose response fits. */
+export async function failOver<T>(
+    origins: string[],
+    path: string,
+    fits: (response: T) => boolean,
+    signal: AbortSignal,
+) {
+    const ask = async (candidate: string) => {
+        const response = await fetchJson<T>({ path, origin: candidate }, signal);
+        if (!fits(response)) throw new Error(`${candidate} does not fit`);
+        return [candidate, response] as const;
+    };
+    const [found, response] = await Promise.any(origins.map(ask));
+    origin = found;
+    return response;
+}
+
 /** A little longer than a node waits for a membership change. */
 const TIMEOUT_MS = 12_000;
 const RETRY_MS = 2000;
 
 export interface Request {
     method?: 'PUT' | 'POST' | 'DELETE';
+    origin?: string;
     path: string;
     headers?: Record<string, string>;
     body?: string;
@@ -45,7 +65,7 @@ export const isAuthError = (problem?: Problem) =>
 
 /** Sends a request. Throws unless the status is a success. */
 export async function send(request: Request, signal = AbortSignal.timeout(TIMEOUT_MS)) {
-    const response = await fetch(request.path, {
+    const response = await fetch((request.origin ?? origin) + request.path, {
         method: request.method,
         headers: { ...request.headers, ...(token && { Authorization: `Bearer ${token}` }) },
         // With a string, the browser would add a content type, and the node would store it.
@@ -153,12 +173,12 @@ export function curl({ method, path, headers = {}, body }: Request) {
     const quoted = (word: string) =>
         /^[\w./:%-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`;
     const args = ['curl'];
-    if (location.protocol === 'https:') args.push('--cacert ca.pem');
+    if (origin.startsWith('https:')) args.push('--cacert ca.pem');
     if (token) args.push('--oauth2-bearer "$BITACORA_TOKEN"');
     if (method) args.push('-X', method);
     for (const [name, value] of Object.entries(headers))
         args.push('-H', quoted(`${name}: ${value}`));
-    args.push(quoted(location.origin + path));
+    args.push(quoted(origin + path));
     // After -d, a text that begins with @ names a file.
     if (body !== undefined) args.push(body.startsWith('@') ? '--data-raw' : '-d', quoted(body));
     return args.join(' ');

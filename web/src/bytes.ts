@@ -15,7 +15,8 @@ export function toText(bytes: Bytes) {
     }
 }
 
-const fromBase64 = (text: string): Bytes => Uint8Array.from(atob(text), (it) => it.charCodeAt(0));
+export const fromBase64 = (text: string): Bytes =>
+    Uint8Array.from(atob(text), (it) => it.charCodeAt(0));
 
 export const toBase64 = (bytes: Bytes) =>
     btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(''));

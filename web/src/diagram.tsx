@@ -2,21 +2,26 @@
 
 import { useLayoutEffect, useState } from 'preact/hooks';
 import { faultName, activeFaults, type Frame, type Node } from './frames';
-import { KEYFRAME_MS, keyframes, type Animation } from './animation';
+import { KEYFRAME_MS, keyframes, type Animation, type Message } from './animation';
+import { fetchJson, usePolling, withTimeout } from './api';
+import { decodeKey, preview } from './bytes';
+import type { Entry } from './types';
 import { nodeState } from './summary';
 import { ms, t } from './i18n';
 
 const [WIDTH, HEIGHT] = [140, 68];
 const NAME_MAX_CHARS = 14;
+const KEY_MAX_CHARS = 40;
+const RETRY_MS = 1000;
 
 type Point = { x: number; y: number };
 
 /** Positions on an ellipse. They do not depend on which node is the leader. */
 function layout(nodes: number): Point[] {
-    const radius = nodes === 1 ? 0 : Math.max(140, nodes * 30);
+    const radius = nodes === 1 ? 0 : Math.max(170, nodes * 36);
     return Array.from({ length: nodes }, (_, at) => {
         const angle = (2 * Math.PI * at) / nodes;
-        return { x: -radius * Math.sin(angle), y: -0.75 * radius * Math.cos(angle) };
+        return { x: -radius * Math.sin(angle), y: -0.68 * radius * Math.cos(angle) };
     });
 }
 
@@ -46,24 +51,53 @@ function usePlayhead(animation: Animation | undefined, replays: number) {
     return played;
 }
 
+/** The keys of a log entry, in a few words. Undefined if the token may not read the log. */
+function useKeys(index?: number) {
+    const [found, setFound] = useState<{ index: number; text?: string }>();
+    const poll = async (signal: AbortSignal) => {
+        if (index !== undefined) {
+            // Fails until this node has applied the entry.
+            const path = `/v1/log?from=${index}&limit=1`;
+            const entry = await fetchJson<Entry>({ path }, withTimeout(signal));
+            const ops = entry.pairs ?? entry.operations ?? entry.then ?? [entry];
+            const keys = ops.filter((it) => it.key ?? it.key_base64);
+            const text = keys[0] && preview(decodeKey(keys[0]), KEY_MAX_CHARS);
+            setFound({ index, text: keys.length > 1 ? `${text}, …` : text });
+        }
+        await new Promise((resolve) => signal.addEventListener('abort', resolve));
+    };
+    usePolling(poll, RETRY_MS, [index]);
+    return found?.index === index ? found?.text : undefined;
+}
+
 export function Diagram({ frame }: { frame: Frame }) {
     const { nodes, leader, animation } = frame;
     const [replays, setReplays] = useState(0);
     const played = usePlayhead(animation, replays);
+    const keys = useKeys(animation?.index);
     const times = animation ? keyframes(animation) : [];
     const isPast = (at?: number) => played >= (at === undefined ? times.length : times.indexOf(at));
     const points = layout(nodes.length);
     const findPosition = (name: string) => points[nodes.findIndex((it) => it.name === name)];
     const [xs, ys] = [points.map((it) => it.x), points.map((it) => it.y)];
-    const halfWidth = Math.max(...xs, 122) + WIDTH / 2 + 4;
+    const halfWidth = Math.max(...xs, 148) + WIDTH / 2 + 4;
     const top = Math.min(...ys) - HEIGHT / 2 - 18;
     const height = Math.max(...ys) + HEIGHT / 2 + 4 - top;
-    const message = ({ from, to, start, end, isResponse }: Animation['messages'][number]) => {
+    const message = ({ from, to, start, end, isResponse, label }: Message) => {
         const [a, b, first] = [findPosition(from), findPosition(to), times.indexOf(start)];
         const fraction = (played - first) / (times.indexOf(end) - first);
         if (!a || !b || a === b || !(fraction >= 0 && fraction < 1)) return null;
         const { x, y } = interpolate(a, b, fraction);
-        return <circle class={isResponse ? 'message response' : 'message'} cx={x} cy={y} r={8} />;
+        const width = 14 + 6.5 * label().length;
+        return (
+            <g
+                class={isResponse ? 'message response' : 'message'}
+                transform={`translate(${x} ${y})`}
+            >
+                <rect x={-width / 2} y={-9} width={width} height={18} rx={9} />
+                <text y={4}>{label()}</text>
+            </g>
+        );
     };
     const label = nodes.map((it) => `${it.name}: ${nodeState(frame, it)[1]}`).join('; ');
     return (
@@ -94,18 +128,18 @@ export function Diagram({ frame }: { frame: Frame }) {
                     })}
                     {animation?.messages.map(message)}
                 </svg>
-                <figcaption>
-                    <span class="dot heartbeat" /> {t('heartbeats', 'latidos')} <span class="dot" />{' '}
-                    {animation?.kind === 'election'
-                        ? t('request', 'petición')
-                        : t('write', 'escritura')}{' '}
-                    <span class="dot response" /> {t('response', 'respuesta')}
-                </figcaption>
             </figure>
             {animation ? (
                 <section class="animation" aria-labelledby="animation">
                     <div class="heading">
-                        <h3 id="animation">{animation.title()}</h3>
+                        <h3 id="animation">
+                            {animation.title()}
+                            {keys && (
+                                <>
+                                    , <bdi class="key">{keys}</bdi>
+                                </>
+                            )}
+                        </h3>
                         <button onClick={() => setReplays(replays + 1)}>
                             {t('Replay', 'Repetir')}
                         </button>
@@ -150,6 +184,9 @@ function Link({ from, to, node, time }: { from: Point; to: Point; node: Node; ti
                 x2={b.x}
                 y2={b.y}
             />
+            <text class="link-label" x={(a.x + b.x) / 2} y={(a.y + b.y) / 2 + 3}>
+                {isConnected ? t('heartbeats', 'latidos') : t('no contact', 'sin contacto')}
+            </text>
             {node.heartbeats > 0 && (
                 <circle key={time} class="heartbeat" r={4} style={{ offsetPath: path }} />
             )}

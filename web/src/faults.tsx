@@ -88,7 +88,7 @@ export function Faults({ frame }: { frame: Frame }) {
                     </li>
                 ))}
             </ul>
-            {node === frame.asked && other && (
+            {node === frame.asked && other && !frame.canFailOver && (
                 <p class="notice warn">
                     {t(
                         `This page comes from ${node}. If you kill it, the page sees nothing until it is back. To watch, use the page of`,

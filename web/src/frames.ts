@@ -1,8 +1,9 @@
 // Polls the activity of all members once a second, and keeps the last minutes.
 
-import { useState } from 'preact/hooks';
+import { useRef, useState } from 'preact/hooks';
 import type { Activities, Member, Write } from './types';
 import {
+    failOver,
     fetchJson,
     isAuthError,
     type Problem,
@@ -14,6 +15,7 @@ import {
 import { KEYFRAME_MS, keyframes, animateElection, animateWrite, type Animation } from './animation';
 import { formatTime, t, type LazyText } from './i18n';
 
+const ACTIVITY_PATH = '/v1/cluster/activity';
 const POLL_INTERVAL_MS = 1000;
 const RETENTION_MS = 5 * 60_000;
 /** A node needs a second to give up on a member that hangs. */
@@ -37,9 +39,11 @@ export interface Node extends Member {
 export interface Frame {
     time: number;
     cluster?: string;
-    /** The node that serves the UI. */
+    /** The node that the UI sends its requests to. */
     asked: string;
-    /** That node has not responded, so nothing is known about any node. */
+    /** Whether the UI may use other members if that node fails. */
+    canFailOver: boolean;
+    /** No node has responded, so nothing is known. */
     isOffline: boolean;
     problem?: Problem;
     nodes: Node[];
@@ -88,6 +92,7 @@ function next(before: Frame | undefined, response: Activities, own?: Write): Fra
         time: Date.now(),
         cluster: findClusterId(response),
         asked: response.asked,
+        canFailOver: response.origins.length > 1,
         isOffline: false,
         nodes,
         leader,
@@ -107,7 +112,7 @@ function faultTolerance(leader: Node | undefined, voters: Node[], quorum: number
     if (!leader?.activity?.view.takes_writes) return undefined;
     // A leader needs a moment to notice that a voter has died.
     const spare = voters.filter((it) => it.activity).length - quorum;
-    return Math.max(Math.min(leader.activity.view.may_fail ?? 0, spare), 0);
+    return spare < 0 ? undefined : Math.min(leader.activity.view.may_fail ?? 0, spare);
 }
 
 function entriesPerSecond(before?: Node, now?: Node) {
@@ -134,8 +139,8 @@ function pickAnimation(before: Frame | undefined, nodes: Node[], own?: Write) {
         animationStart: Date.now(),
     });
     if (own) return start(animateWrite(writes.find((it) => it.index === own.index) ?? own, nodes));
+    if (before && electedTerm > before.electedTerm) return start(election?.animation);
     if (!playing) return start(write ? animateWrite(write, nodes) : election?.animation);
-    if (electedTerm > before.electedTerm) return start(election?.animation);
     // Late responses are added to the current animation.
     const animations = [...writes.map((it) => animateWrite(it, nodes)), election?.animation];
     const durationMs = keyframes(playing).length * KEYFRAME_MS + LINGER_MS[playing.kind];
@@ -247,15 +252,30 @@ export function useFrames() {
                 ? [...frames.filter((it) => frame.time - it.time < RETENTION_MS), frame]
                 : frames;
         });
+    const last = useRef<Activities>(undefined);
+    const fetchActivities = async (signal: AbortSignal) => {
+        try {
+            const request = { path: ACTIVITY_PATH };
+            return await fetchJson<Activities>(request, withTimeout(signal, TIMEOUT_MS));
+        } catch (error) {
+            const known = last.current;
+            if (!known || isAuthError(toProblem(error))) throw error;
+            const fits = (it: Activities) => findClusterId(it) === findClusterId(known);
+            const deadline = withTimeout(signal, TIMEOUT_MS);
+            return failOver(known.origins, ACTIVITY_PATH, fits, deadline).catch(() => {
+                throw error;
+            });
+        }
+    };
     const refresh = async (signal: AbortSignal, own?: Write) => {
-        const response = await fetchJson<Activities>({ path: '/v1/cluster/activity' }, signal);
+        const response = (last.current = await fetchActivities(signal));
         // Another cluster may have been started at the same address.
         setFrames((all) => all.filter((it) => it.cluster === findClusterId(response)));
         add((before) => next(before, response, own));
     };
     const poll = async (signal: AbortSignal, onSuccess: () => void) => {
         try {
-            await refresh(withTimeout(signal, TIMEOUT_MS));
+            await refresh(signal);
             onSuccess();
         } catch (error) {
             if (isAuthError(toProblem(error))) setFrames([]);

@@ -1,14 +1,16 @@
-// Keys: a list by prefix, and one key with its value and its history.
+// Keys: the folders and keys of a prefix, and beside them one key with its value and its history.
 
 import { useEffect, useRef, useState } from 'preact/hooks';
 import type { Change, Entry, History, Item, Page, Write } from './types';
 import { fetchJson, lines, send, useAction, usePolling, withTimeout } from './api';
 import { preview, type Bytes, percentEncode, fromHex, fromText, decodeKey } from './bytes';
-import { toBase64, toHex, toText, decodeValue, sanitize } from './bytes';
+import { fromBase64, toBase64, toHex, toText, decodeValue, sanitize } from './bytes';
 import { Choice, Field, Form, ErrorNotice } from './components';
 import { formatTime, count, size, t } from './i18n';
 
-const KEYS_SHOWN = 25;
+const KEYS_SHOWN = 50;
+const PREVIEW_MAX_CHARS = 80;
+const SLASH = 0x2f;
 const CHANGES_SHOWN = 8;
 const VALUE_MAX_CHARS = 4000;
 /** The minimum interval between reloads, regardless of the write rate. */
@@ -59,56 +61,130 @@ interface Props {
 }
 
 export function Keys({ show }: Props) {
-    const [prefix, setPrefix] = useState('');
-    const [open, setOpen] = useState<Bytes>();
-    if (open) return <Key name={open} show={show} close={() => setOpen(undefined)} />;
+    const [prefix, setPrefix] = useState<Bytes>(new Uint8Array());
+    const [open, setOpen] = useState<Bytes | 'new'>();
+    const close = () => setOpen(undefined);
     return (
-        <>
-            <Field
-                label={t('Key prefix', 'Claves que empiezan por')}
-                value={prefix}
-                set={setPrefix}
-            />
-            <List key={prefix} prefix={prefix} open={setOpen} />
-        </>
+        <div class={open ? 'panes has-detail' : 'panes'}>
+            <div class="pane browser">
+                <div class="row">
+                    <Field
+                        label={t('Key prefix', 'Claves que empiezan por')}
+                        value={toText(prefix) ?? ''}
+                        set={(text) => setPrefix(fromText(text))}
+                    />
+                    <button class="main" onClick={() => setOpen('new')}>
+                        {t('New key', 'Clave nueva')}
+                    </button>
+                </div>
+                <Breadcrumbs prefix={prefix} browse={setPrefix} />
+                <List
+                    key={percentEncode(prefix)}
+                    prefix={prefix}
+                    browse={setPrefix}
+                    open={setOpen}
+                />
+            </div>
+            {open && (
+                <div class="pane detail">
+                    <button class="plain" onClick={close}>
+                        ← {t('Close', 'Cerrar')}
+                    </button>
+                    {open === 'new' ? (
+                        <NewKey prefix={toText(prefix) ?? ''} show={show} open={setOpen} />
+                    ) : (
+                        <Key key={percentEncode(open)} name={open} show={show} />
+                    )}
+                </div>
+            )}
+        </div>
     );
 }
 
-function List({ prefix, open }: { prefix: string; open: (key: Bytes) => void }) {
-    const [cursors, setCursors] = useState<string[]>([]);
-    const keys = `prefix=${percentEncode(fromText(prefix))}`;
-    const cursor = cursors.length ? `&cursor=${percentEncode(fromText(cursors.at(-1)!))}` : '';
-    const { page, notices } = useWatched(
-        `${keys}&keys_only=true&limit=${KEYS_SHOWN}${cursor}`,
-        keys,
+interface BrowserProps {
+    prefix: Bytes;
+    browse: (prefix: Bytes) => void;
+}
+
+function Breadcrumbs({ prefix, browse }: BrowserProps) {
+    const ends = [...prefix].flatMap((byte, at) => (byte === SLASH ? at + 1 : []));
+    return (
+        <div class="breadcrumbs" role="group" aria-label={t('Folders', 'Carpetas')}>
+            <button class="plain" onClick={() => browse(new Uint8Array())}>
+                {t('All keys', 'Todas las claves')}
+            </button>
+            {ends.map((end, at) => (
+                <button class="plain data" onClick={() => browse(prefix.slice(0, end))}>
+                    <bdi>{preview(prefix.slice(ends[at - 1] ?? 0, end), 40)}</bdi>
+                </button>
+            ))}
+        </div>
     );
-    const next = page?.next_cursor;
+}
+
+const countKeys = (keys: number) =>
+    keys === 1 ? t('1 key', '1 clave') : t(`${count(keys)} keys`, `${count(keys)} claves`);
+
+function List({ prefix, browse, open }: BrowserProps & { open: (key: Bytes) => void }) {
+    const [cursors, setCursors] = useState<string[]>([]);
+    const keys = `prefix=${percentEncode(prefix)}`;
+    const cursor = cursors.length ? `&cursor=${percentEncode(fromText(cursors.at(-1)!))}` : '';
+    const { page, notices } = useWatched(`${keys}&folders=true&limit=${KEYS_SHOWN}${cursor}`, keys);
+    if (!page) return notices;
+    const { items, folders = [], next_cursor: next } = page;
+    const total = folders.reduce((sum, it) => sum + it.count, items.length);
+    const nameButton = (name: Bytes, select: (name: Bytes) => void) => (
+        <th scope="row">
+            <button class="plain data" onClick={() => select(name)}>
+                <bdi>{preview(name.slice(prefix.lastIndexOf(SLASH) + 1), 120) || '(/)'}</bdi>
+            </button>
+        </th>
+    );
     return (
         <>
             {notices}
-            {page?.items.length === 0 && (
+            {total === 0 ? (
                 <p class="empty">
-                    {prefix
+                    {prefix.length
                         ? t('No key has this prefix.', 'Ninguna clave empieza así.')
-                        : t(
-                              'There are no keys yet. Write one in Try it.',
-                              'Aún no hay claves. Escribe una en Probar.',
-                          )}
+                        : t('There are no keys yet.', 'Aún no hay claves.')}
                 </p>
+            ) : (
+                <table class="keys" aria-label={t('Keys', 'Claves')}>
+                    <thead>
+                        <tr>
+                            <th scope="col">{t('Name', 'Nombre')}</th>
+                            <th scope="col">{t('Value', 'Valor')}</th>
+                            <th scope="col">{t('Index', 'Índice')}</th>
+                        </tr>
+                    </thead>
+                    <tbody>
+                        {folders.map((it) => (
+                            <tr key={it.prefix ?? `\0${it.prefix_base64}`} class="folder">
+                                {nameButton(
+                                    it.prefix === undefined
+                                        ? fromBase64(it.prefix_base64!)
+                                        : fromText(it.prefix),
+                                    browse,
+                                )}
+                                <td class="hint" colSpan={2}>
+                                    {countKeys(it.count)}
+                                </td>
+                            </tr>
+                        ))}
+                        {items.map((item) => (
+                            <tr key={item.key ?? `\0${item.key_base64}`}>
+                                {nameButton(decodeKey(item), open)}
+                                <td class="data">
+                                    <bdi>{preview(decodeValue(item), PREVIEW_MAX_CHARS)}</bdi>
+                                </td>
+                                <td class="hint">{item.modify_index}</td>
+                            </tr>
+                        ))}
+                    </tbody>
+                </table>
             )}
-            <ul class="rows">
-                {page?.items.map((item) => (
-                    <li key={item.key ?? `\0${item.key_base64}`}>
-                        <button class="plain data" onClick={() => open(decodeKey(item))}>
-                            <bdi>{preview(decodeKey(item), 120)}</bdi>
-                        </button>
-                        <span class="hint">
-                            {t('index', 'índice')} {item.modify_index}
-                        </span>
-                    </li>
-                ))}
-            </ul>
-            <div class="row">
+            <div class="heading">
                 {cursors.length > 0 && (
                     <button onClick={() => setCursors(cursors.slice(0, -1))}>
                         {t('Previous', 'Anteriores')}
@@ -119,7 +195,46 @@ function List({ prefix, open }: { prefix: string; open: (key: Bytes) => void }) 
                         {t('Next', 'Siguientes')}
                     </button>
                 )}
+                <span class="hint total">
+                    {countKeys(total)}
+                    {(next || cursors.length > 0) && t(' on this page', ' en esta página')}
+                </span>
             </div>
+        </>
+    );
+}
+
+function NewKey({ prefix, show, open }: Props & { prefix: string; open: (key: Bytes) => void }) {
+    const [key, setKey] = useState(prefix);
+    const [value, setValue] = useState('');
+    const [exists, setExists] = useState(false);
+    const action = useAction();
+    const create = async () => {
+        const body = JSON.stringify({ if: [{ key, exists: false }], then: [{ key, value }] });
+        const request = { method: 'POST', path: '/v1/txn', body } as const;
+        const receipt = await fetchJson<Write & { succeeded: boolean }>(request);
+        setExists(!receipt.succeeded);
+        if (!receipt.succeeded) return;
+        show(receipt);
+        open(fromText(key));
+    };
+    return (
+        <>
+            <h3>{t('New key', 'Clave nueva')}</h3>
+            <Form submit={() => action.run(create)}>
+                <Field label={t('Key', 'Clave')} required value={key} set={setKey} />
+                <Field label={t('Value', 'Valor')} rows={6} value={value} set={setValue} />
+                <button class="main">{t('Create', 'Crear')}</button>
+            </Form>
+            <ErrorNotice problem={action.problem} isWrite />
+            {exists && (
+                <p class="notice bad" role="alert">
+                    {t(
+                        'Nothing was changed: this key exists already.',
+                        'No se ha cambiado nada: esta clave ya existe.',
+                    )}
+                </p>
+            )}
         </>
     );
 }
@@ -179,7 +294,7 @@ function Value({ item, view }: { item: Item; view: View }) {
     );
 }
 
-function Key({ name, show, close }: Props & { name: Bytes; close: () => void }) {
+function Key({ name, show }: Props & { name: Bytes }) {
     const [history, setHistory] = useState<History>();
     const [before, setBefore] = useState<number>();
     const [view, setView] = useState<View>('text');
@@ -260,9 +375,6 @@ function Key({ name, show, close }: Props & { name: Bytes; close: () => void }) 
     };
     return (
         <>
-            <button class="plain" onClick={close}>
-                ← {t('All keys', 'Todas las claves')}
-            </button>
             <h3 class="data" ref={heading} tabIndex={-1}>
                 <bdi>{preview(name, 300)}</bdi>
             </h3>

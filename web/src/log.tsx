@@ -15,7 +15,7 @@ import {
 import { Field, ErrorNotice } from './components';
 import { formatTime, formatList, t } from './i18n';
 
-const ROWS_SHOWN = 20;
+const ROWS_SHOWN = 30;
 const OPS_SHOWN = 3;
 /** With a filter, the UI searches this many entries back. */
 const LOOKBACK_ENTRIES = 1000;
@@ -53,7 +53,8 @@ function toRowOp([branch, op]: [string, Op]) {
 }
 
 function toRow(entry: Entry, isAfterGap: boolean): Row {
-    const { index, time_ms: time, term, kind, voters } = entry;
+    const { index, time_ms: time, term, voters } = entry;
+    const kind = [entry.kind, entry.action, entry.name].filter(Boolean).join(' ');
     const single = kind === 'put' || kind === 'delete' ? [entry] : undefined;
     const plain: Op[] = single ?? entry.pairs ?? entry.operations ?? entry.changes ?? [];
     const hasIf = Boolean(entry.if?.length);

@@ -1,4 +1,4 @@
-// The app: three summary cards, the cluster on the left, five sections on the right.
+// The app: the headline, and one of five sections. Two of them are beside the diagram.
 
 import { render } from 'preact';
 import { useEffect, useReducer, useState } from 'preact/hooks';
@@ -10,16 +10,16 @@ import { Log } from './log';
 import { Operate } from './operate';
 import { Command, Form, ErrorNotice } from './components';
 import { Diagram } from './diagram';
-import { Timeline } from './timeline';
+import { Timeline, type TimelineProps } from './timeline';
 import { Try } from './try';
 import { Summary, FailoverNotice, Nodes } from './summary';
 import { formatTime, language, switchLanguage, t } from './i18n';
 
 const sections = () => ({
     '#try': t('Try it', 'Probar'),
+    '#break': t('Break it', 'Romper'),
     '#keys': t('Keys', 'Claves'),
     '#log': t('Log', 'Registro'),
-    '#break': t('Break it', 'Romper'),
     '#operate': t('Operate', 'Operar'),
 });
 
@@ -84,37 +84,40 @@ function NoCluster({ problem }: { problem?: Problem }) {
     );
 }
 
-function Cluster({ frames }: { frames: Frame[] }) {
-    const [past, setPast] = useState<Frame>();
+function Headline({ frames, past, setPast }: TimelineProps) {
     const frame = past ?? frames.at(-1)!;
     return (
-        <>
-            <div class="top">
-                <FailoverNotice frame={frames.at(-1)!} />
-                {past && (
-                    <p class="notice warn past">
-                        <strong>
-                            {t(
-                                `This is the past: ${formatTime(past.time)}.`,
-                                `Esto es el pasado: ${formatTime(past.time)}.`,
-                            )}
-                        </strong>{' '}
-                        <button onClick={() => setPast(undefined)}>
-                            {t('Show the present', 'Ver el presente')}
-                        </button>
-                    </p>
-                )}
-                {!frame.isOffline && <Summary frame={frame} />}
-            </div>
-            <div class="left">
-                <section class="card" aria-label={t('The cluster', 'El clúster')}>
-                    <h2 class="sr-only">{t('The cluster', 'El clúster')}</h2>
-                    <Diagram frame={frame} />
-                    <Nodes frame={frame} />
-                </section>
-                <Timeline frames={frames} past={past} setPast={setPast} />
-            </div>
-        </>
+        <div class="top">
+            {past && (
+                <p class="notice warn past">
+                    <strong>
+                        {t(
+                            `This is the past: ${formatTime(past.time)}.`,
+                            `Esto es el pasado: ${formatTime(past.time)}.`,
+                        )}
+                    </strong>{' '}
+                    <button onClick={() => setPast(undefined)}>
+                        {t('Show the present', 'Ver el presente')}
+                    </button>
+                </p>
+            )}
+            {!frame.isOffline && <Summary frame={frame} />}
+            <FailoverNotice frame={frames.at(-1)!} />
+        </div>
+    );
+}
+
+function Cluster(props: TimelineProps) {
+    const frame = props.past ?? props.frames.at(-1)!;
+    return (
+        <div class="left">
+            <section class="card" aria-label={t('The cluster', 'El clúster')}>
+                <h2 class="sr-only">{t('The cluster', 'El clúster')}</h2>
+                <Diagram frame={frame} />
+                <Nodes frame={frame} />
+            </section>
+            <Timeline {...props} />
+        </div>
     );
 }
 
@@ -130,6 +133,9 @@ function App() {
     const enter = (text: string) => (setToken(text), draw());
     const names = sections();
     const open = (location.hash in names ? location.hash : '#try') as keyof typeof names;
+    const hasDiagram = open === '#try' || open === '#break';
+    const [past, setPast] = useState<Frame>();
+    const timeline = { frames, past: hasDiagram ? past : undefined, setPast };
     const needsToken = problem?.status === 401;
     const content = {
         '#try': <Try show={show} />,
@@ -142,12 +148,19 @@ function App() {
         <>
             <header>
                 <h1>bitacora</h1>
-                <span class="hint grow">
-                    {t(
-                        'A key-value store with a copy on each node.',
-                        'Un almacén de claves con una copia en cada nodo.',
-                    )}{' '}
-                    {now && t(`This node is ${now.asked}.`, `Este nodo es ${now.asked}.`)}
+                {!needsToken && (
+                    <nav aria-label={t('Sections', 'Secciones')}>
+                        {Object.entries(names).map(([hash, name]) => (
+                            <a href={hash} aria-current={hash === open ? 'page' : undefined}>
+                                {name}
+                            </a>
+                        ))}
+                    </nav>
+                )}
+                <span class="hint grow connection">
+                    {now &&
+                        !now.isOffline &&
+                        t(`Connected to ${now.asked}`, `Conectado a ${now.asked}`)}
                 </span>
                 {token && !needsToken && (
                     <button onClick={() => location.reload()}>
@@ -163,25 +176,18 @@ function App() {
                     <Login problem={problem} enter={enter} />
                 ) : (
                     <>
-                        {now ? (
-                            <Cluster frames={frames} />
-                        ) : (
+                        {now && <Headline {...timeline} />}
+                        {hasDiagram && now && <Cluster {...timeline} />}
+                        {open === '#try' && !now && (
                             <div class="left">
                                 <NoCluster problem={problem} />
                             </div>
                         )}
                         {(now || problem) && (
-                            <section class="card right" aria-labelledby="section">
-                                <nav aria-label={t('Sections', 'Secciones')}>
-                                    {Object.entries(names).map(([hash, name]) => (
-                                        <a
-                                            href={hash}
-                                            aria-current={hash === open ? 'page' : undefined}
-                                        >
-                                            {name}
-                                        </a>
-                                    ))}
-                                </nav>
+                            <section
+                                class={hasDiagram ? 'card section' : 'card section full'}
+                                aria-labelledby="section"
+                            >
                                 <h2 id="section" class="sr-only">
                                     {names[open]}
                                 </h2>

@@ -6,7 +6,7 @@ import { fetchJson, curl, type Request, send, useAction, usePolling, withTimeout
 import { heal } from './faults';
 import type { Frame } from './frames';
 import { Command, Field, Form, ErrorNotice } from './components';
-import { nodeState } from './summary';
+import { Nodes, nodeState } from './summary';
 import { formatList, t } from './i18n';
 
 const POLL_INTERVAL_MS = 5000;
@@ -90,100 +90,110 @@ export function Operate({ frame }: { frame: Frame }) {
         return null;
     };
     return (
-        <>
-            <h3>{t('Doctor findings', 'Qué dice el doctor (en inglés)')}</h3>
-            <ErrorNotice problem={problem} />
-            {!diagnosis && !problem && (
-                <p class="empty">{t('Querying all nodes…', 'Preguntando a todos los nodos…')}</p>
-            )}
-            {!problem &&
-                mergeNotes(diagnosis?.findings ?? []).map((finding) => {
-                    const [tone, severity] = severities()[finding.severity];
-                    const commands = finding.next.match(/(?<=`)bitacora [^`]+(?=`)/g) ?? [];
-                    return (
-                        <div key={`${finding.code} ${finding.node}`} class={`notice ${tone}`}>
-                            <p>
-                                <strong>
-                                    {[severity, finding.node].filter(Boolean).join(', ')}:
-                                </strong>{' '}
-                                <span lang="en">{finding.what}.</span>
-                            </p>
-                            <p>
-                                <strong>{t('Next:', 'Ahora:')}</strong>{' '}
-                                <span lang="en">{finding.next.replaceAll('`', '')}.</span>
-                            </p>
-                            {commands.map((line) => (
-                                <Command line={line} />
-                            ))}
-                            {nextStep(finding)}
-                        </div>
-                    );
-                })}
-            <h3>{t('Members', 'Miembros')}</h3>
-            <p class="hint">
-                {t(
-                    'Each button first shows what would happen.',
-                    'Cada botón muestra antes qué pasaría.',
-                )}
-            </p>
-            <ul class="rows">
-                {frame.nodes.map((node) => {
-                    const { name } = node;
-                    const button = (text: string, request: Request) => (
-                        <button aria-label={`${text} ${name}`} onClick={() => dryRun(request)}>
-                            {text}
-                        </button>
-                    );
-                    return (
-                        <li key={node.raft_id}>
-                            <span class="grow">
-                                <strong>{name}</strong>{' '}
-                                <span class="hint">{nodeState(frame, node)[1]}</span>
-                            </span>
-                            {node.role === 'learner' &&
-                                button(t('Promote…', 'Ascender…'), promote(name))}
-                            {node.role === 'voter' &&
-                                node !== frame.leader &&
-                                button(t('Make leader…', 'Hacer líder…'), transferLeadership(name))}
-                            {button(t('Remove…', 'Eliminar…'), remove(name))}
-                        </li>
-                    );
-                })}
-            </ul>
-            <ErrorNotice problem={action.problem} isWrite />
-            {planned && (
-                <DryRun
-                    {...planned}
-                    confirm={() => confirm(planned.request)}
-                    cancel={() => setPlanned(undefined)}
-                />
-            )}
-            <div role="status">
-                {action.isBusy && <p class="hint">{t('Waiting…', 'Esperando…')}</p>}
-                {done && (
-                    <p class="notice good">
-                        <strong>{t('Done:', 'Hecho:')}</strong> <span lang="en">{done}.</span>
+        <div class="panes">
+            <div class="pane">
+                <h3>{t('Doctor findings', 'Qué dice el doctor (en inglés)')}</h3>
+                <ErrorNotice problem={problem} />
+                {!diagnosis && !problem && (
+                    <p class="empty">
+                        {t('Querying all nodes…', 'Preguntando a todos los nodos…')}
                     </p>
                 )}
+                {!problem &&
+                    mergeNotes(diagnosis?.findings ?? []).map((finding) => {
+                        const [tone, severity] = severities()[finding.severity];
+                        const commands = finding.next.match(/(?<=`)bitacora [^`]+(?=`)/g) ?? [];
+                        return (
+                            <div key={`${finding.code} ${finding.node}`} class={`notice ${tone}`}>
+                                <p>
+                                    <strong>
+                                        {[severity, finding.node].filter(Boolean).join(', ')}:
+                                    </strong>{' '}
+                                    <span lang="en">{finding.what}.</span>
+                                </p>
+                                <p>
+                                    <strong>{t('Next:', 'Ahora:')}</strong>{' '}
+                                    <span lang="en">{finding.next.replaceAll('`', '')}.</span>
+                                </p>
+                                {commands.map((line) => (
+                                    <Command line={line} />
+                                ))}
+                                {nextStep(finding)}
+                            </div>
+                        );
+                    })}
             </div>
-            <Form
-                submit={() =>
-                    dryRun({ method: 'POST', path: MEMBERS, body: JSON.stringify({ url }) })
-                }
-            >
-                <Field
-                    label={t(
-                        'A new node, started with --join wait',
-                        'Un nodo nuevo, arrancado con --join wait',
+            <div class="pane">
+                <h3>{t('Members', 'Miembros')}</h3>
+                <Nodes frame={frame} />
+                <p class="hint">
+                    {t(
+                        'Each button first shows what would happen.',
+                        'Cada botón muestra antes qué pasaría.',
                     )}
-                    placeholder="http://host4:5000"
-                    required
-                    value={url}
-                    set={setUrl}
-                />
-                <button>{t('Add…', 'Añadir…')}</button>
-            </Form>
-        </>
+                </p>
+                <ul class="rows">
+                    {frame.nodes.map((node) => {
+                        const { name } = node;
+                        const button = (text: string, request: Request) => (
+                            <button aria-label={`${text} ${name}`} onClick={() => dryRun(request)}>
+                                {text}
+                            </button>
+                        );
+                        return (
+                            <li key={node.raft_id}>
+                                <span class="grow">
+                                    <strong>{name}</strong>{' '}
+                                    <span class="hint">{nodeState(frame, node)[1]}</span>
+                                </span>
+                                {node.role === 'learner' &&
+                                    button(t('Promote…', 'Ascender…'), promote(name))}
+                                {node.role === 'voter' &&
+                                    node !== frame.leader &&
+                                    button(
+                                        t('Make leader…', 'Hacer líder…'),
+                                        transferLeadership(name),
+                                    )}
+                                {button(t('Remove…', 'Eliminar…'), remove(name))}
+                            </li>
+                        );
+                    })}
+                </ul>
+                <ErrorNotice problem={action.problem} isWrite />
+                {planned && (
+                    <DryRun
+                        {...planned}
+                        confirm={() => confirm(planned.request)}
+                        cancel={() => setPlanned(undefined)}
+                    />
+                )}
+                <div role="status">
+                    {action.isBusy && <p class="hint">{t('Waiting…', 'Esperando…')}</p>}
+                    {done && (
+                        <p class="notice good">
+                            <strong>{t('Done:', 'Hecho:')}</strong> <span lang="en">{done}.</span>
+                        </p>
+                    )}
+                </div>
+                <Form
+                    submit={() =>
+                        dryRun({ method: 'POST', path: MEMBERS, body: JSON.stringify({ url }) })
+                    }
+                >
+                    <Field
+                        label={t(
+                            'A new node, started with --join wait',
+                            'Un nodo nuevo, arrancado con --join wait',
+                        )}
+                        placeholder="http://host4:5000"
+                        required
+                        value={url}
+                        set={setUrl}
+                    />
+                    <button>{t('Add…', 'Añadir…')}</button>
+                </Form>
+            </div>
+        </div>
     );
 }
 

@@ -1,165 +1,109 @@
-// Cluster status: three summary cards and a table of the nodes.
+// Cluster status: a headline and a table of the nodes.
 
 import { faultName, activeFaults, type Frame, type Node } from './frames';
 import { count, formatList, ms, size, t } from './i18n';
 
-type Card = [tone: 'good' | 'warn' | 'bad', headline: string, why: string];
+type Status = [tone: 'good' | 'warn' | 'bad', writes: string, why: string];
 
-function leaderCard({ leader, nodes, voters, quorum }: Frame): Card {
-    if (leader) {
-        const { term } = leader.activity!.report;
+function withoutLeader({ nodes, voters, quorum }: Frame): Status {
+    const silent = nodes.filter((it) => it.role === 'voter' && !it.activity);
+    if (voters - silent.length < quorum) {
+        const names = formatList(silent.map((it) => it.name));
         const why = t(
-            `It won election round (term) ${term}. It puts all writes in one order and sends them to the followers.`,
-            `Ganó la ronda electoral (mandato) ${term}. Ordena todas las escrituras y las envía a los seguidores.`,
+            `A write needs ${quorum} of ${voters} voters, and no response comes from ${names}. If they are down, start them.`,
+            `Una escritura necesita ${quorum} de ${voters} votantes, y no llega respuesta de ${names}. Si están caídos, arráncalos.`,
         );
-        return ['good', leader.name, why];
+        return ['bad', t('writes fail', 'no se puede escribir'), why];
     }
-    const responding = nodes.filter((it) => it.role === 'voter' && it.activity);
-    const named = nodes.find(
-        (it) => !it.activity && responding.some((other) => other.activity!.view.leader === it.name),
-    )?.name;
-    if (named) {
-        const why = t(
-            `Its followers name it, but it does not respond to this node. If it is dead, they elect another one.`,
-            `Sus seguidores lo nombran, pero no responde a este nodo. Si ha muerto, elegirán a otro.`,
-        );
-        return ['warn', t(`Perhaps ${named}`, `Quizá ${named}`), why];
-    }
-    if (responding.length < quorum) {
-        const names = formatList(nodes.filter((it) => !it.activity).map((it) => it.name));
-        const silent = () => t(`no response comes from ${names}`, `no llega respuesta de ${names}`);
-        const why = t(
-            `A leader needs ${quorum} of ${voters} voters, and ${silent()}. If they are down, start them.`,
-            `Un líder necesita ${quorum} de ${voters} votantes, y ${silent()}. Si están caídos, arráncalos.`,
-        );
-        return ['bad', t('No leader is reachable', 'No hay líder al alcance'), why];
-    }
-    const why = t(
-        `The nodes elect one as soon as ${quorum} of them reach each other.`,
-        `Los nodos eligen uno en cuanto ${quorum} de ellos se comunican.`,
+    const named = silent.find((it) =>
+        nodes.some((other) => other.activity?.view.leader === it.name),
     );
-    return ['bad', t('None', 'Ninguno'), why];
+    const why = named
+        ? t(
+              `The followers name ${named.name} as their leader, but it does not respond. If it is dead, they elect another one.`,
+              `Los seguidores nombran líder a ${named.name}, pero no responde. Si ha muerto, elegirán a otro.`,
+          )
+        : t(
+              `The nodes elect one as soon as ${quorum} of them reach each other.`,
+              `Los nodos eligen uno en cuanto ${quorum} de ellos se comunican.`,
+          );
+    return ['bad', t('writes wait for a leader', 'las escrituras esperan a un líder'), why];
 }
 
-function durabilityCard({
-    write,
-    faultTolerance,
-    leader,
-    voters,
-    quorum,
-    isPartitioned,
-    asked,
-}: Frame): Card {
-    if (isPartitioned) {
-        const why = t(
-            `${asked} has no contact with the leader, so new writes here may fail. Send them to ${leader?.name}.`,
-            `${asked} no tiene contacto con el líder, así que aquí las nuevas pueden fallar. Envíalas a ${leader?.name}.`,
-        );
-        return ['warn', t('Only if it has a receipt', 'Solo si ya tiene recibo'), why];
-    }
+function status(frame: Frame): Status {
+    const { leader, asked, voters, quorum, faultTolerance, nodes } = frame;
+    const up = nodes.filter((it) => it.role === 'voter' && it.activity).length;
+    if (!leader || up < quorum) return withoutLeader(frame);
+    const { term } = leader.activity!.report;
+    const leads = t(
+        `${leader.name} leads in term ${term}.`,
+        `${leader.name} lidera en el mandato ${term}.`,
+    );
     if (faultTolerance === undefined) {
-        const why = leader
-            ? t(
-                  'New writes fail: space is low, or too few nodes keep up. See Operate.',
-                  'Las nuevas fallan: falta espacio, o pocos nodos van al día. Operar dice qué hacer.',
-              )
-            : t(
-                  'New writes at this node wait for a leader, and fail if none comes.',
-                  'Las nuevas en este nodo esperan a un líder, y fallan si no llega.',
-              );
-        return ['bad', t('Only if it has a receipt', 'Solo si ya tiene recibo'), why];
+        const why = t(
+            'Space is low, or too few nodes keep up. Operate says what to do.',
+            'Falta espacio, o pocos nodos van al día. Operar dice qué hacer.',
+        );
+        return ['bad', t('writes fail', 'no se puede escribir'), `${leads} ${why}`];
     }
-    const rule = t(
-        `The receipt is the response to a write. It comes when ${quorum} of ${voters} disks have the write.`,
-        `El recibo es la respuesta a una escritura. Llega cuando está en ${quorum} de ${voters} discos.`,
+    if (frame.isPartitioned) {
+        const why = t(
+            `${asked} has no contact with it, so writes there may fail.`,
+            `${asked} no tiene contacto con él, así que allí las escrituras pueden fallar.`,
+        );
+        return [
+            'warn',
+            t(`writes work at ${leader.name}`, `se puede escribir en ${leader.name}`),
+            `${leads} ${why}`,
+        ];
+    }
+    const receipt = t(
+        `A write gets its receipt when ${quorum} of ${voters} disks have it.`,
+        `Una escritura obtiene su recibo cuando está en ${quorum} de ${voters} discos.`,
     );
-    const on = formatList(
-        write?.acks.filter((it) => it.ms !== undefined).map((it) => it.node) ?? [],
+    const spare = [
+        voters === 1
+            ? t(
+                  'If its disk is lost, so is the data.',
+                  'Si se pierde su disco, se pierden los datos.',
+              )
+            : t('The next failure stops writes.', 'El siguiente fallo detiene las escrituras.'),
+        t('The cluster can tolerate one failure.', 'Puede fallar un nodo cualquiera.'),
+        t(
+            `The cluster can tolerate ${faultTolerance} failures.`,
+            `Pueden fallar ${faultTolerance} nodos cualesquiera.`,
+        ),
+    ][Math.min(faultTolerance, 2)];
+    const tone = faultTolerance > 0 && nodes.every((it) => it.activity) ? 'good' : 'warn';
+    return [tone, t('writes work', 'se puede escribir'), `${leads} ${receipt} ${spare}`];
+}
+
+/** The present state in one line. */
+export function Summary({ frame }: { frame: Frame }) {
+    const [tone, writes, why] = status(frame);
+    const [up, all] = [frame.nodes.filter((it) => it.activity).length, frame.nodes.length];
+    const nodes = t(
+        `${up} of ${all} ${all === 1 ? 'node' : 'nodes'} ${up === 1 ? 'is' : 'are'} up`,
+        `${up} de ${all} ${all === 1 ? 'nodo' : 'nodos'} ${up === 1 ? 'responde' : 'responden'}`,
     );
-    const last = write
-        ? t(
-              ` By now, entry ${write.index} is on ${on}.`,
-              ` La entrada ${write.index} ya está en ${on}.`,
-          )
-        : '';
-    return ['good', t('Yes, once it has a receipt', 'Sí, en cuanto tiene recibo'), rule + last];
+    return (
+        <div class={`notice summary ${tone}`}>
+            <h2>
+                {nodes}; {writes}
+            </h2>
+            <p>{why}</p>
+        </div>
+    );
 }
 
 /** What happens if a node dies now. */
-function failureCard({ leader, faultTolerance, quorum }: Frame, node: Node): Card {
-    const kept = t(
-        'No write with a receipt is lost.',
-        'No se pierde ninguna escritura con recibo.',
-    );
-    if (faultTolerance === undefined) {
-        const why = t(
-            `Writes need ${quorum} working nodes.`,
-            `Para escribir hacen falta ${quorum} nodos sanos.`,
-        );
-        return [
-            'bad',
-            t('Writes here keep failing', 'Aquí se sigue sin escribir'),
-            `${why} ${kept}`,
-        ];
-    }
-    if (!node.activity || !node.counts) {
-        const why = t('The others already work without it.', 'Los demás ya trabajan sin él.');
-        return ['warn', t('Nothing changes', 'Nada cambia'), `${why} ${kept}`];
-    }
-    if (quorum === 1) {
-        const why = t(
-            'It is the only voter. Writes wait until it is back. If its disk is lost, so is the data.',
-            'Es el único votante. Hay que esperar a que vuelva. Si se pierde su disco, se pierden los datos.',
-        );
-        return ['warn', t('Writes stop', 'No se puede escribir'), why];
-    }
-    if (faultTolerance === 0) {
-        const why = t(
-            `Writes need ${quorum} working nodes, and none is spare. They wait until a node is back. ${kept}`,
-            `Hacen falta ${quorum} nodos sanos, y no sobra ninguno. Hay que esperar a que vuelva uno. ${kept}`,
-        );
-        return ['warn', t('Writes stop', 'No se puede escribir'), why];
-    }
-    const spare =
-        faultTolerance === 1
-            ? t('The cluster can tolerate one failure.', 'Puede fallar un nodo cualquiera.')
-            : t(
-                  `The cluster can tolerate ${faultTolerance} failures.`,
-                  `Pueden fallar ${faultTolerance} nodos cualesquiera.`,
-              );
-    const what =
-        node === leader
-            ? t('The others elect a leader', 'Los demás eligen un líder')
-            : t('Writes continue', 'Se sigue escribiendo');
-    return ['good', what, `${kept} ${spare}`];
-}
-
-export function Summary({ frame }: { frame: Frame }) {
-    const { asked, nodes } = frame;
-    const own = nodes.find((it) => it.name === asked && it.activity);
-    const cards: [string, Card | undefined][] = [
-        [t('Which node leads?', '¿Qué nodo lidera?'), leaderCard(frame)],
-        [t('Is my write safe?', '¿Está a salvo mi escritura?'), durabilityCard(frame)],
-        [
-            t(`What if this node, ${asked}, dies?`, `¿Y si muere este nodo, ${asked}?`),
-            own && failureCard(frame, own),
-        ],
-    ];
-    return (
-        <dl class="summary">
-            {cards.map(
-                ([question, card]) =>
-                    card && (
-                        <div class={`card ${card[0]}`}>
-                            <dt>{question}</dt>
-                            <dd>
-                                <strong>{card[1]}</strong> {card[2]}
-                            </dd>
-                        </div>
-                    ),
-            )}
-        </dl>
-    );
+function effectOfFailure({ leader, faultTolerance }: Frame, node: Node) {
+    if (faultTolerance === undefined) return undefined;
+    if (!node.counts) return t('Nothing changes', 'Nada cambia');
+    if (faultTolerance === 0) return t('Writes stop', 'No se puede escribir');
+    return node === leader
+        ? t('The others elect a leader', 'Los demás eligen un líder')
+        : t('Writes continue', 'Se sigue escribiendo');
 }
 
 /** The role of a node, or what keeps it from having one. */
@@ -194,7 +138,7 @@ function Row({ frame, node }: { frame: Frame; node: Node }) {
         report?.applied_index,
         node.lagEntries === undefined ? undefined : count(node.lagEntries),
         disk.filter(Boolean).join(', ') || undefined,
-        report && failureCard(frame, node)[1],
+        report && effectOfFailure(frame, node),
     ];
     return (
         <tr>
@@ -234,12 +178,12 @@ export function Nodes({ frame }: { frame: Frame }) {
     );
 }
 
-/** Offers the other nodes if the serving node is down, or may be partitioned from them. */
+/** Offers the other nodes if the UI reaches none, or its node may be partitioned from them. */
 export function FailoverNotice({ frame }: { frame: Frame }) {
     const { asked, nodes, isOffline, problem, quorum } = frame;
     const others = nodes.filter((it) => it.name !== asked);
     const responding = nodes.filter((it) => it.role === 'voter' && it.activity).length;
-    if (!isOffline && (responding >= quorum || frame.leader)) return null;
+    if (!isOffline && (responding >= quorum || frame.leader || !others.length)) return null;
     const headline = () => {
         if (!isOffline) return t('reaches no majority.', 'no alcanza a una mayoría.');
         if (problem?.status)

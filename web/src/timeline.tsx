@@ -77,14 +77,14 @@ function Chart({ frames, shown }: { frames: Frame[]; shown: Frame }) {
     return <div class="chart" ref={box} aria-hidden="true" />;
 }
 
-interface Props {
+export interface TimelineProps {
     frames: Frame[];
     /** The frame that the diagram shows, unless it is live. */
     past?: Frame;
     setPast: (frame?: Frame) => void;
 }
 
-export function Timeline({ frames, past, setPast }: Props) {
+export function Timeline({ frames, past, setPast }: TimelineProps) {
     const shown = past ?? frames.at(-1)!;
     const events = frames.flatMap((frame) => frame.events.map((text, at) => ({ frame, text, at })));
     const move = (at: number) => setPast(at < frames.length - 1 ? frames[at] : undefined);

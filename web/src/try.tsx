@@ -129,8 +129,8 @@ function explainRead(headers: Headers, isStale: boolean): LazyText {
     return () => {
         if (!isStale) {
             return t(
-                `At ${formatTime(time)} this value was up to date. It came from ${node}, the leader then:`,
-                `A las ${formatTime(time)} este valor estaba al día. Vino de ${node}, el líder entonces:`,
+                `At ${formatTime(time)} this value was up to date. It came from ${node}:`,
+                `A las ${formatTime(time)} este valor estaba al día. Vino de ${node}:`,
             );
         }
         if (age === null) {

@@ -66,6 +66,7 @@ export interface Member {
 
 export interface Activities {
     asked: string;
+    origins: string[];
     nodes: Member[];
 }
 
@@ -86,6 +87,7 @@ export interface Item extends Pair {
 
 export interface Page {
     items: Item[];
+    folders?: { prefix?: string; prefix_base64?: string; count: number }[];
     next_cursor: string | null;
     index: number | null;
 }
@@ -119,6 +121,8 @@ export interface Entry extends Op {
     term?: number;
     kind?: string;
     voters?: string[];
+    action?: string;
+    name?: string;
     pairs?: Op[];
     operations?: Op[];
     if?: Op[];

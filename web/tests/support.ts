@@ -5,11 +5,11 @@ import { once } from 'node:events';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { type AddressInfo, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { join, resolve } from 'node:path';
 import { AxeBuilder } from '@axe-core/playwright';
 import { test as base, expect, type Page } from '@playwright/test';
 
-const BINARY = process.env.BITACORA_PROGRAM ?? '../target/debug/bitacora';
+const BINARY = resolve(process.env.BITACORA_PROGRAM ?? '../target/debug/bitacora');
 const PICTURES = process.env.PICTURES ?? 'test-results/pictures';
 /** A busy machine must not cause an election. */
 const LONG_TIMEOUTS = ['--election-timeout-min-ms', '2000', '--election-timeout-max-ms', '4000'];
@@ -22,6 +22,20 @@ async function freePorts(count: number) {
     const ports = servers.map((server) => (server.address() as AddressInfo).port);
     await Promise.all(servers.map((server) => once(server.close(), 'close')));
     return ports;
+}
+
+/** The first of some free ports below those that the kernel gives to clients. */
+async function consecutivePorts(count: number) {
+    const isFree = (port: number) =>
+        new Promise<boolean>((resolve) => {
+            const server = createServer().on('error', () => resolve(false));
+            server.listen(port, '127.0.0.1', () => server.close(() => resolve(true)));
+        });
+    for (let base = 9400; base < 9900; base += count) {
+        const ports = Array.from({ length: count }, (_, at) => base + at);
+        if ((await Promise.all(ports.map(isFree))).every(Boolean)) return base;
+    }
+    throw new Error('no free ports');
 }
 
 export class Node {
@@ -38,10 +52,15 @@ export class Node {
 
     async start() {
         const own = ['--node-id', this.name, '--listen', `127.0.0.1:${this.port}`];
+        await this.serve([...own, ...this.flags], {});
+    }
+
+    async serve(flags: string[], options: { env?: Record<string, string>; cwd?: string }) {
         const parent = ['--exit-with-parent', String(process.pid)];
-        this.process = spawn(BINARY, ['serve', ...own, ...parent, ...this.flags], {
+        this.process = spawn(BINARY, ['serve', ...parent, ...flags], {
             stdio: 'ignore',
             env: {},
+            ...options,
         });
         await expect.poll(() => this.status('/livez')).toBe(200);
     }
@@ -70,6 +89,7 @@ export class Node {
 export class Cluster {
     dir = mkdtempSync(join(tmpdir(), 'bitacora-page-'));
     nodes: Node[] = [];
+    supervisor?: ChildProcess;
 
     /** More nodes, which do not run yet. */
     async plan(count: number, flags: (all: Node[]) => string[]) {
@@ -101,10 +121,20 @@ export class Cluster {
         return nodes;
     }
 
+    /** Three nodes of `bitacora up`, which needs consecutive ports. */
+    async up(...flags: string[]) {
+        const base = await consecutivePorts(3);
+        this.nodes = [0, 1, 2].map((at) => new Node(`node${at + 1}`, base + at, []));
+        const options = ['--base-port', `${base}`, '--data-dir', this.dir];
+        const args = ['up', ...options, '--', ...LONG_TIMEOUTS, ...flags];
+        this.supervisor = spawn(BINARY, args, { stdio: 'ignore', env: {} });
+        for (const node of this.nodes) await expect.poll(() => node.status('/readyz')).toBe(200);
+    }
+
     /** The leader first, then the other nodes that run. */
     async byRole() {
         const running = this.nodes.filter(
-            ({ process }) => process?.exitCode === null && !process.killed,
+            ({ process }) => this.supervisor || (process?.exitCode === null && !process.killed),
         );
         let leader: Node | undefined;
         await expect(async () => {
@@ -121,10 +151,11 @@ export const test = base.extend<{ cluster: Cluster }>({
     cluster: async ({}, use) => {
         const cluster = new Cluster();
         await use(cluster);
+        if (cluster.supervisor?.kill('SIGINT')) await once(cluster.supervisor, 'exit');
         await Promise.all(cluster.nodes.map((node) => node.kill()));
         rmSync(cluster.dir, { recursive: true });
     },
-    page: async ({ page }, use) => {
+    page: async ({ page, cluster }, use) => {
         const errors: string[] = [];
         page.on('pageerror', (error) => errors.push(`an exception: ${error.stack}`));
         page.on('dialog', (dialog) => (errors.push('a dialog'), dialog.dismiss()));
@@ -132,9 +163,10 @@ export const test = base.extend<{ cluster: Cluster }>({
             if (/Content.Security.Policy|Trusted/i.test(line.text())) errors.push(line.text());
         });
         page.on('request', (request) => {
-            const isOwn = new URL(request.url()).origin === new URL(page.url()).origin;
-            if (!isOwn && !request.isNavigationRequest())
-                errors.push(`a request to ${request.url()}`);
+            const isMember = cluster.nodes.some(
+                (it) => new URL(request.url()).port === `${it.port}`,
+            );
+            if (!isMember) errors.push(`a request to ${request.url()}`);
         });
         await use(page);
         expect(errors).toEqual([]);
@@ -147,14 +179,26 @@ export const button = (page: Page, name: string | RegExp) =>
 export const open = (page: Page, name: string) =>
     page.getByRole('navigation').getByRole('link', { name }).click();
 
-/** The answer below a question at the top. */
-export const headline = (page: Page, question: string) =>
-    page.locator('.summary > div', { hasText: question }).locator('strong');
+export const headline = (page: Page) => page.locator('.summary h2');
+export const summary = (page: Page) => page.locator('.summary p');
+export const section = (page: Page) => page.locator('.section');
+export const animation = (page: Page) => page.locator('.animation');
+
+export const choose = (page: Page, name: string) =>
+    page.getByRole('radio', { name, exact: true }).check();
+
+export async function send(page: Page, kind: string, expected: string | RegExp) {
+    await choose(page, kind);
+    await button(page, 'Send').click();
+    await expect(section(page)).toContainText(expected);
+}
 
 /** Checks the page as it is now: axe finds nothing, and nothing is wider than its container. */
 export async function checkPage(page: Page, screenshot?: string) {
+    // The documents show only the smaller window.
+    const dir = test.info().project.name === '1366' ? PICTURES : 'test-results/pictures/large';
     if (screenshot)
-        await page.screenshot({ path: `${PICTURES}/page-${screenshot}.png`, fullPage: true });
+        await page.screenshot({ path: `${dir}/page-${screenshot}.png`, fullPage: true });
     const { violations } = await new AxeBuilder({ page }).analyze();
     expect(violations.flatMap(({ id, nodes }) => nodes.map((it) => `${id}: ${it.html}`))).toEqual(
         [],

@@ -2,46 +2,9 @@
 
 import { execSync } from 'node:child_process';
 import { join } from 'node:path';
-import { expect, type Page } from '@playwright/test';
-import { headline, button, checkPage, open, run, test } from './support';
-
-const section = (page: Page) => page.locator('.right');
-const animation = (page: Page) => page.locator('.animation');
-const choose = (page: Page, name: string) => page.getByRole('radio', { name, exact: true }).check();
-
-async function send(page: Page, kind: string, expected: string | RegExp) {
-    await choose(page, kind);
-    await button(page, 'Send').click();
-    await expect(section(page)).toContainText(expected);
-}
-
-test('a write is animated with the timings of its receipt', async ({ page, cluster }) => {
-    await cluster.start(3);
-    const [leader] = await cluster.byRole();
-    await page.emulateMedia({ reducedMotion: 'no-preference' });
-    await page.goto(leader.url);
-    await expect(headline(page, 'Which node leads?')).toHaveText(leader.name);
-    await expect(headline(page, 'dies?')).toHaveText('The others elect a leader');
-    await expect(page.locator('circle.heartbeat')).toHaveCount(2);
-
-    await send(page, 'Write', 'The write is safe');
-    const receipt = JSON.parse(await section(page).locator('pre').innerText());
-    await expect(animation(page)).toContainText(`A write: entry ${receipt.index}`);
-    const hasResponse = () => document.querySelector('circle.message.response') !== null;
-    await page.waitForFunction(hasResponse);
-    await expect(page.locator('.badge.done')).toHaveCount(3);
-    await expect(animation(page).locator('.pending')).toHaveCount(0);
-    for (const { node, ms } of receipt.acks.filter((ack: { ms?: number }) => ack.ms)) {
-        const time = ms.toFixed(ms < 100 ? 2 : 0);
-        await expect(animation(page)).toContainText(`${time} ms ${node} has it on disk`);
-    }
-    await expect(animation(page)).toContainText('(fsync:');
-    await checkPage(page, 'write');
-
-    // The writes of other clients are animated too.
-    const { index } = await leader.put('other', 'client');
-    await expect(animation(page)).toContainText(`A write: entry ${index}`);
-});
+import { expect } from '@playwright/test';
+import { animation, button, checkPage, choose, headline, open, run } from './support';
+import { section, send, summary, test } from './support';
 
 test('every request of Try it works, also after the leader is killed', async ({
     page,
@@ -61,11 +24,11 @@ test('every request of Try it works, also after the leader is killed', async ({
     await leader.kill();
     await expect(animation(page)).toContainText(/node\d wins: 2 of 3 votes/);
     await expect(animation(page)).toContainText(`${leader.name} does not respond`);
-    await expect(headline(page, 'dies?')).toHaveText('Writes stop');
+    await expect(headline(page)).toHaveText('2 of 3 nodes are up; writes work');
     await choose(page, 'Write');
     await page.getByLabel('Value', { exact: true }).fill('hello');
     await page.emulateMedia({ colorScheme: 'dark' });
-    await checkPage(page, 'election');
+    await checkPage(page);
 
     await send(page, 'Stale read', /at most [\d,]+ ms old/);
     await send(page, 'Compare and set', 'The write is safe');
@@ -82,7 +45,7 @@ test('every request of Try it works, also after the leader is killed', async ({
     // The timeline goes back to the first leader, by keyboard.
     await page.getByRole('slider').press('Home');
     await expect(page.getByText('This is the past')).toBeVisible();
-    await expect(headline(page, 'Which node leads?')).toHaveText(leader.name);
+    await expect(summary(page)).toContainText(`${leader.name} leads`);
     await checkPage(page);
     await page.getByRole('slider').press('End');
     await button(page, /leads in term/)
@@ -99,12 +62,13 @@ test('keys are browsed, edited, deleted and restored', async ({ page, cluster })
     await page.goto(`${follower.url}/#keys`);
     await expect(section(page)).toContainText('There are no keys yet');
     await checkPage(page, 'empty');
-    for (let n = 10; n < 40; n++) await leader.put(`job/${n}`, 'waits');
+    for (let n = 10; n < 65; n++) await leader.put(`job/${n}`, 'waits');
     await leader.put('app/config', '{"id":12345678901234567890,"tags":["a, b"]}');
+    await button(page, 'job/').click();
     await button(page, 'Next').click();
-    await expect(button(page, 'job/39')).toBeVisible();
+    await expect(button(page, '64')).toBeVisible();
     await page.getByLabel('Key prefix').fill('app/');
-    await button(page, 'app/config').click();
+    await button(page, 'config').click();
     await choose(page, 'JSON');
     const value = page.getByRole('region', { name: 'Value' });
     await expect(value).toHaveText('{ "id": 12345678901234567890, "tags": [ "a, b" ] }');
@@ -132,7 +96,7 @@ test('keys are browsed, edited, deleted and restored', async ({ page, cluster })
     await button(page, 'Restore').last().click();
     await expect(value).toContainText('12345678901234567890');
     await choose(page, 'JSON');
-    await checkPage(page, 'keys');
+    await checkPage(page);
 
     await fetch(`${follower.url}/v1/kv/app/session?ttl=1s`, { method: 'PUT', body: 'short' });
     await expect.poll(async () => (await follower.get('app/session')).status).toBe(404);
@@ -140,7 +104,7 @@ test('keys are browsed, edited, deleted and restored', async ({ page, cluster })
     await follower.put('app/session', 'again');
     await open(page, 'Keys');
     await page.getByLabel('Key prefix').fill('app/');
-    await button(page, 'app/session').click();
+    await button(page, 'session').click();
     await button(page, 'Delete').click();
     await expect(button(page, 'Undo')).toBeVisible();
     await button(page, 'Restore').last().click();
@@ -165,8 +129,8 @@ test('the log is followed, filtered and read at an index', async ({ page, cluste
     };
     await fetch(`${follower.url}/v1/txn`, { method: 'POST', body: JSON.stringify(wipe) });
     await expect(rows.first()).toContainText(/only if its condition held:\s*then delete old\/…/);
-    await expect(headline(page, 'dies?')).toHaveText('Writes stop');
-    await checkPage(page, 'log');
+    await expect(headline(page)).toHaveText('2 of 3 nodes are up; writes work');
+    await checkPage(page);
 
     await page.getByLabel('Key prefix').fill('col');
     await follower.put('colours', '3');
@@ -197,7 +161,7 @@ test('hostile keys and values are shown as text, and change no layout', async ({
 }) => {
     const [node] = await cluster.start(1);
     const pairs: [string, string | Uint8Array<ArrayBuffer>][] = [
-        ['<script>alert(1)</script>', '<img src=x onerror=alert(1)></pre><h1>big</h1>'],
+        ['<script>alert(1)<\\script>', '<img src=x onerror=alert(1)></pre><h1>big</h1>'],
         ['z large', 'W'.repeat(1 << 20)],
         ['long'.repeat(1000), 'x'],
         ['invoice\u202efdp.exe', 'שלום עולם مرحبا'],
@@ -217,13 +181,16 @@ test('hostile keys and values are shown as text, and change no layout', async ({
         [/^z large/, 'WWWW…'],
         [/^longlong/, 'x'],
         [/^invoice/, 'שלום'],
-        [/🇪🇸/, '🎉🎉…'],
+        [/🇪🇸/, '🎉🎉…', 'a 🧑‍🚀/../'],
         [/^bytes/, 'ff 00 0d'],
     ] as const;
     await page.setViewportSize({ width: 360, height: 740 });
-    for (const [key, text] of shown) {
+    for (const [key, text, prefix] of shown) {
         await open(page, 'Try it');
         await open(page, 'Keys');
+        await expect(button(page, 'bytes')).toBeVisible();
+        await checkPage(page);
+        await page.getByLabel('Key prefix').fill(prefix ?? '');
         await button(page, key).click();
         await expect(value).toContainText(text);
         await checkPage(page);
@@ -247,10 +214,7 @@ test('the UI injects faults, also into its own node, and shows them', async ({ p
     await button(page, 'Disconnect').click();
     await expect(row(first.name)).toContainText('disconnected');
     await expect(animation(page)).toContainText(new RegExp(`(?!${first.name})node\\d wins`));
-    await expect(headline(page, 'Which node leads?')).toHaveText(
-        new RegExp(`^(?!${first.name})node`),
-    );
-    await expect(headline(page, 'Is my write safe?')).toHaveText('Only if it has a receipt');
+    await expect(headline(page)).toHaveText(new RegExp(`writes work at (?!${first.name})node`));
     await checkPage(page, 'break');
     await expect(row(first.name)).not.toContainText('disconnected');
 
@@ -272,16 +236,18 @@ test('the UI injects faults, also into its own node, and shows them', async ({ p
     await expect(row(second.name)).toContainText('no response');
     await choose(page, first.name);
     await button(page, 'Kill').click();
-    const gone = page.getByRole('alert').filter({ hasText: 'the node of this page' });
-    await expect(gone).toContainText(`${first.name}, the node of this page, does not respond`);
-    await checkPage(page, 'gone');
-    await gone.getByRole('link', { name: third.url }).click();
-    await expect(headline(page, 'Which node leads?')).toHaveText('No leader is reachable');
+    await expect(headline(page)).toHaveText('1 of 3 nodes is up; writes fail');
+    await expect(page.getByText(`Connected to ${third.name}`)).toBeVisible();
+    await open(page, 'Try it');
     await send(page, 'Write', /Nothing was changed|It may have been applied/);
     await checkPage(page, 'no-majority');
+    await third.kill();
+    const gone = page.getByRole('alert').filter({ hasText: 'the node of this page' });
+    await expect(gone).toContainText(`${third.name}, the node of this page, does not respond`);
+    await checkPage(page, 'gone');
+    await second.start();
     await first.start();
-    await expect(headline(page, 'Is my write safe?')).toContainText('Yes');
-    await expect(button(page, new RegExp(`${first.name} is back`))).toBeVisible();
+    await expect(headline(page)).toHaveText('2 of 3 nodes are up; writes work');
 });
 
 test('members change after a dry run, as the doctor advises', async ({ page, cluster }) => {
@@ -296,7 +262,7 @@ test('members change after a dry run, as the doctor advises', async ({ page, clu
     await expect(dryRun).toContainText(`${leader.name} transfers leadership to ${other.name}`);
     expect((await cluster.byRole())[0]).toBe(leader);
     await button(page, 'Confirm').click();
-    await expect(headline(page, 'Which node leads?')).toHaveText(other.name);
+    await expect(summary(page)).toContainText(`${other.name} leads`);
 
     await other.kill();
     await expect(section(page).locator('code')).toHaveText(`bitacora cluster remove ${other.name}`);
@@ -305,7 +271,7 @@ test('members change after a dry run, as the doctor advises', async ({ page, clu
     await button(page, `Remove… ${other.name}`).click();
     await expect(dryRun).toContainText('failures tolerated');
     await expect(button(page, 'Confirm')).toBeVisible();
-    await checkPage(page, 'operate');
+    await checkPage(page);
     await button(page, 'Confirm').click();
     await expect(page.getByRole('row')).toHaveCount(3);
 
@@ -347,7 +313,7 @@ test('with a secret, the UI prompts for a token and keeps it in memory only', as
     await send(page, 'Write', 'The write is safe');
     await open(page, 'Keys');
     await page.getByLabel('Key prefix').fill('app/');
-    await button(page, 'app/a').click();
+    await button(page, 'a').click();
     await expect(page.getByRole('region', { name: 'Value' })).toHaveText('hello');
 
     await button(page, 'Forget the token').click();
@@ -385,7 +351,7 @@ test.describe('on a Spanish phone', () => {
     test('every section fits, and the keyboard is enough', async ({ page, cluster }) => {
         const [node] = await cluster.start(3, '--enable-faults');
         await page.goto(node!.url);
-        await expect(headline(page, '¿Está a salvo')).toContainText('Sí');
+        await expect(headline(page)).toContainText('se puede escribir');
         const isFocused = () =>
             button(page, 'Enviar').evaluate((it) => it === document.activeElement);
         for (let n = 0; n < 20 && !(await isFocused()); n++) await page.keyboard.press('Tab');

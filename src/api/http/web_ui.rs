@@ -2,7 +2,9 @@
 
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
+use bitacora_types::NodeUrl;
 
+use crate::api::App;
 use crate::api::common::params;
 
 /// The whole page, with its script and its style.
@@ -11,11 +13,26 @@ const INDEX_HTML: &str = include_str!("web_ui/index.html");
 /// clients have stored.
 const CSP: &str = include_str!("web_ui/policy.txt");
 
-/// The web UI, if the client is a browser.
-pub(crate) fn serve_if_browser(headers: &HeaderMap) -> Option<Response> {
+/// The origins to which the web UI may fail over, and whose pages may send requests to this node.
+/// None if clients need tokens: a client without one may load the page, but not learn the members.
+pub(crate) fn member_origins(app: &App) -> Vec<NodeUrl> {
+    if app.auth.requires_auth() {
+        return Vec::new();
+    }
+    if !app.config.web_origins.is_empty() {
+        return app.config.web_origins.clone();
+    }
+    app.store.status().members.iter().map(|member| member.client_url.clone()).collect()
+}
+
+/// The web UI, if the client is a browser. The page may also connect to `origins`.
+pub(crate) fn serve_if_browser(headers: &HeaderMap, origins: &[NodeUrl]) -> Option<Response> {
+    let sources: Vec<_> =
+        ["'self'"].into_iter().chain(origins.iter().map(NodeUrl::as_str)).collect();
+    let policy = format!("{}; connect-src {}", CSP.trim_ascii(), sources.join(" "));
     let response_headers = [
         (header::CONTENT_TYPE, "text/html; charset=utf-8"),
-        (header::CONTENT_SECURITY_POLICY, CSP.trim_ascii()),
+        (header::CONTENT_SECURITY_POLICY, policy.as_str()),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::CACHE_CONTROL, "no-store"),
         (header::VARY, "accept"),

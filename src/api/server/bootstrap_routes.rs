@@ -69,7 +69,7 @@ pub fn router(state: BootstrapState) -> Router {
 /// The web UI shows what this node waits for.
 async fn root(State(state): State<BootstrapState>, request: Request) -> Response {
     let page = authenticate_during_bootstrap(&state.auth, Permission::Public, &request).ok();
-    let page = page.and_then(|()| web_ui::serve_if_browser(request.headers()));
+    let page = page.and_then(|()| web_ui::serve_if_browser(request.headers(), &[]));
     page.unwrap_or_else(|| not_ready_error(&state, &request).into_response())
 }
 

@@ -406,6 +406,21 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .query(leases::LEADER_READ_PARAMS)
         .responses(&[(200, JSON, "RevokedToken")])
         .errors(&[LEADER_ERRORS, WRITE_ERRORS, &[TokenNotFound]]),
+    post("/v1/tokens/{name}/renew", Admin, handler!(tokens::renew), "Extends the life of a token")
+        .query(leases::LEADER_READ_PARAMS)
+        .optional_body(&[(JSON, "Renewal")])
+        .responses(&[(200, JSON, "RenewedToken")])
+        .errors(&[LEADER_ERRORS, WRITE_ERRORS, JSON_ERRORS, &[TokenNotFound]]),
+    post(
+        "/v1/tokens/{name}/rotate",
+        Admin,
+        handler!(tokens::rotate),
+        "Replaces a token; the old one stays valid for a grace period",
+    )
+    .query(leases::LEADER_READ_PARAMS)
+    .optional_body(&[(JSON, "Rotation")])
+    .responses(&[(200, JSON, "CreatedToken")])
+    .errors(&[LEADER_ERRORS, WRITE_ERRORS, JSON_ERRORS, &[ChangeRefused, TokenNotFound]]),
     // Fault injection.
     get("/v1/faults", Admin, handler!(faults::list), "The active faults")
         .query(faults::FAULT_PARAMS)
@@ -470,7 +485,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
 ];
 
 async fn root(State(app): State<App>, head: Parts) -> Response {
-    web_ui::serve_if_browser(&head.headers).unwrap_or_else(|| {
+    web_ui::serve_if_browser(&head.headers, &web_ui::member_origins(&app)).unwrap_or_else(|| {
         let is_unauthenticated =
             matches!(Access::from_extensions(&app, &head.extensions), Access::Anonymous);
         let root = cluster::root((!is_unauthenticated).then_some(&app), &paths());

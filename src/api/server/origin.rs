@@ -2,16 +2,41 @@
 //!
 //! A browser sends any request that a page asks for, also to a node on the same machine; it only
 //! hides the response from the page. A browser sends the page's address in `Origin`. Other clients
-//! do not send this header.
+//! do not send this header. Only the pages of members get CORS headers.
+
+use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use bitacora_types::NodeUrl;
+use tower_http::cors::{Any, CorsLayer};
 
+use crate::api::App;
 use crate::api::common::auth::policy::AuthPolicy;
 use crate::api::common::error::ApiError;
+use crate::api::http::web_ui;
 use crate::store::{ErrorCode, WriteOutcome};
+
+/// How long a browser may cache the response to a preflight request.
+const PREFLIGHT_MAX_AGE: Duration = Duration::from_mins(1);
+
+/// Marks a request from the web UI of a member.
+#[derive(Clone, Copy)]
+struct MemberOrigin;
+
+/// The CORS layer for a request, if it comes from the web UI of a member. Marks such a request.
+pub(super) fn allow_member_origin(app: &App, request: &mut Request) -> Option<CorsLayer> {
+    let origin = request.headers().get(header::ORIGIN)?.clone();
+    let url: NodeUrl = origin.to_str().ok()?.parse().ok()?;
+    // People type both names of this machine.
+    let normalize = |url: &NodeUrl| url.authority().replacen("localhost:", "127.0.0.1:", 1);
+    web_ui::member_origins(app).iter().find(|member| normalize(member) == normalize(&url))?;
+    request.extensions_mut().insert(MemberOrigin);
+    let layer = CorsLayer::new().allow_origin([origin]).max_age(PREFLIGHT_MAX_AGE);
+    Some(layer.allow_methods(Any).allow_headers(Any).expose_headers(Any))
+}
 
 /// The error for a request of such a page. `is_member` knows the host names of the members: other
 /// nodes use them, and no page can have one.
@@ -29,7 +54,10 @@ pub(super) fn origin_error(
         let error = ApiError::new(ErrorCode::UnknownHost, detail);
         return Some(error.with_outcome(WriteOutcome::NotApplied));
     }
-    if !headers.contains_key(header::ORIGIN) || is_read_or_same_origin(request.method(), headers) {
+    if !headers.contains_key(header::ORIGIN)
+        || is_read_or_same_origin(request.method(), headers)
+        || request.extensions().get::<MemberOrigin>().is_some()
+    {
         return None;
     }
     let detail = "a web page of another origin may not change data here: the headers Origin and \

@@ -17,7 +17,7 @@ use bitacora_peer::Rpc;
 use bitacora_telemetry::traces::TraceId;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
 use tokio::time::Instant;
-use tower::ServiceExt;
+use tower::{Layer, ServiceExt};
 use tracing::Instrument;
 
 use super::admit;
@@ -51,33 +51,37 @@ type Rules = (Permission, Option<Class>);
 /// The routes of a node.
 #[derive(Clone)]
 pub struct Routes {
-    is_member: bool,
+    /// `None` until the node has started as a member.
+    app: Option<App>,
     router: Router,
 }
 
 impl From<Router> for Routes {
     /// The routes of a node that belongs to no cluster yet.
     fn from(router: Router) -> Self {
-        Self { is_member: false, router }
+        Self { app: None, router }
     }
 }
 
 impl Routes {
     /// All routes of a member.
     pub fn new(app: App) -> Self {
-        Self { is_member: true, router: router(app) }
+        Self { app: Some(app.clone()), router: router(app) }
     }
 
     /// Whether the node has started as a member of a cluster.
     pub(super) const fn is_member(&self) -> bool {
-        self.is_member
+        self.app.is_some()
     }
 
     /// Serves a request.
     pub fn serve(&self, mut request: Request) -> BoxFuture<'static, Response> {
         etcd::rewrite_beta_path(&mut request);
-        let response = self.router.clone().oneshot(request);
-        Box::pin(response.unwrap_or_else(|never: Infallible| match never {}))
+        let (router, unreachable) = (self.router.clone(), |never: Infallible| match never {});
+        match self.app.as_ref().and_then(|app| origin::allow_member_origin(app, &mut request)) {
+            Some(cors) => Box::pin(cors.layer(router).oneshot(request).unwrap_or_else(unreachable)),
+            None => Box::pin(router.oneshot(request).unwrap_or_else(unreachable)),
+        }
     }
 }
 

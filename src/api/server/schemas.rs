@@ -62,7 +62,7 @@ fn responses(generator: &mut SchemaGenerator) -> Json {
     generator.subschema_for::<(write_status::WriteStatus, write_stream::StreamLine<'_>)>();
     generator.subschema_for::<(cluster::Root, cluster::Heartbeat, activity::Activities<'_>)>();
     generator.subschema_for::<(tokens::Tokens, tokens::CreatedToken, tokens::RevokedToken)>();
-    generator.subschema_for::<(doctor::Diagnosis, faults::FaultList)>();
+    generator.subschema_for::<(doctor::Diagnosis, faults::FaultList, tokens::RenewedToken)>();
     let error = generator.subschema_for::<InlineError>();
     json!({
         "LogLine": {"oneOf": [generator.subschema_for::<log_entry::LogEntryJson>(), error]},
@@ -101,7 +101,10 @@ fn scalars() -> Json {
         },
         "Acks": {"anyOf": [string_enum(&["quorum", "all"]), {"type": "integer", "minimum": 1}]},
         "Consistency": string_enum(&["linearizable", "lease", "stale"]),
-        "Duration": {"type": "string", "pattern": "^[0-9]{1,12}(ms|s|m|h)$"},
+        "Duration": {"type": "string", "pattern": "^[0-9]{1,12}(ms|s|m|h|d)$"},
+        "At": {"anyOf": [
+            unsigned(), ref_to("Duration"), {"type": "string", "format": "date-time"},
+        ]},
         "Timeout": {"type": "string", "pattern": timeout},
         "Key": {"type": "string", "minLength": 1, "maxLength": KEY_MAX_BYTES},
         "KeyBase64": {"type": "string", "minLength": 4, "pattern": base64},
@@ -246,6 +249,10 @@ fn tokens() -> Json {
             "write?": array_of(ref_to("Prefix")),
             "metrics?": boolean(), "admin?": boolean(), "ttl?": ref_to("Duration"),
         })), json!({"examples": [{"name": "ci", "write": ["app/"], "read": ["shared/"]}]})),
+        "Renewal": strict_object(json!({"ttl?": ref_to("Duration")})),
+        "Rotation": strict_object(json!({
+            "ttl?": ref_to("Duration"), "grace?": ref_to("Duration"),
+        })),
     })
 }
 

@@ -24,6 +24,7 @@ use crate::api::common::error::ApiError;
 use crate::api::common::fields::to_json;
 use crate::api::common::forward;
 use crate::api::common::receipt::{self, AckJson, rounded_ms};
+use crate::api::http::web_ui;
 use crate::store::doctor::Report;
 use crate::store::{Ack, LogSync, Member, StoreError, VoteRecord, VoterAck, WriteTimeline};
 
@@ -125,6 +126,8 @@ fn recent_vote(record: &VoteRecord) -> RecentVote {
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Activities<'a> {
     asked: &'a str,
+    /// Where the web UI may send its requests if this node fails.
+    origins: Vec<String>,
     nodes: Vec<MemberActivity<'a>>,
 }
 
@@ -156,6 +159,7 @@ pub(crate) async fn cluster_activity(State(app): State<App>) -> Result<Response,
         let nodes = join_all(members.iter().map(|member| member_activity(&app, member))).await;
         let text = Bytes::from(serde_json::to_vec(&Activities {
             asked: app.node_info.name.as_str(),
+            origins: web_ui::member_origins(&app).iter().map(ToString::to_string).collect(),
             nodes,
         })?);
         *cache = Some((Instant::now(), text.clone()));

@@ -233,7 +233,7 @@ fn member(app: &App, member: &Member, status: Option<&MemberStatus>) -> ClusterM
     ClusterMember {
         name: member.name.clone(),
         raft_id: member.node.get(),
-        url: member.client_url.to_string(),
+        url: app.auth.client_url(&member.client_url),
         peer_url: member.url.to_string(),
         role: MemberRole::from_member(member),
         reachable: status.map(MemberStatus::is_alive),
