@@ -12,7 +12,6 @@ from cluster import ROOT
 RULES = ROOT / "deploy/prometheus/rules"
 RUNBOOKS = ROOT / "docs/runbooks"
 DASHBOARDS = ROOT / "grafana/dashboards"
-RUNBOOK_URL = "https://github.com/bitacora/bitacora/blob/main/docs/runbooks/"
 # Labels that the scrape adds to every series.
 SCRAPE_LABELS = {"job", "instance", "cluster"}
 NAME = re.compile(r"(?<![A-Za-z0-9_:])(?:bitacora|process)_[a-z0-9_]+(?![A-Za-z0-9_:(])")

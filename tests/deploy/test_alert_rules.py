@@ -74,6 +74,8 @@ def test_runbook_is_listed_and_complete(alert):
     lines = (observability.RUNBOOKS / f"{name}.md").read_text().splitlines()
     assert lines[0] == f"# {name}"
     assert [line[3:] for line in lines if line.startswith("## ")] == SECTIONS
+    platforms = [any(f"# {it}" in line for line in lines) for it in ("systemd", "Kubernetes")]
+    assert all(platforms) or not any("docker" in line for line in lines)
 
 
 @each_alert
@@ -82,8 +84,8 @@ def test_alert_has_severity_and_annotations(alert):
     assert re.fullmatch(r"Bitacora[A-Z]\w+", name)
     assert alert["labels"]["severity"] in SEVERITIES
     assert "for" in alert
-    assert set(annotations) == {"summary", "description", "runbook_url"}
-    assert annotations["runbook_url"] == f"{observability.RUNBOOK_URL}{name}.md"
+    assert set(annotations) == {"summary", "description", "runbook"}
+    assert annotations["runbook"] == f"docs/runbooks/{name}.md"
     assert "First " in annotations["description"], "the description must give the first action"
 
 

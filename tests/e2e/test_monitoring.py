@@ -190,7 +190,7 @@ class Scenario:
                 "8",
                 "--keys",
                 "500",
-                "--json",
+                "--output=json",
                 *arguments,
             ],
             stdout=subprocess.PIPE,

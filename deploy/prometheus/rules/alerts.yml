@@ -18,7 +18,7 @@ groups:
         annotations:
           summary: "Prometheus has no bitacora node to scrape."
           description: "Prometheus has no targets for the job bitacora, so no other alert can fire. First check the targets page and the scrape configuration of Prometheus."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraMemberNotScraped.md
+          runbook: docs/runbooks/BitacoraMemberNotScraped.md
 
       # Compares the targets with the members, to find nodes that disappeared from the service
       # discovery.
@@ -32,7 +32,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} has more voters than Prometheus has targets ({{ $value }})."
           description: "Prometheus cannot raise alerts about a node that it does not scrape. First compare the targets of Prometheus with the members in bitacora status."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraMemberNotScraped.md
+          runbook: docs/runbooks/BitacoraMemberNotScraped.md
 
       # The label `peer` matches the leader's alerts about the same node. Alertmanager then shows
       # only this alert.
@@ -45,7 +45,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} is down."
           description: "Prometheus has failed to scrape this node for 2 minutes. First check that the process is running, and read the end of the node's log. Keep the data directory."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraMemberDown.md
+          runbook: docs/runbooks/BitacoraMemberDown.md
 
       # If no node has reported the quorum size for an hour, or Prometheus started after the
       # outage began, the majority is computed from the number of targets.
@@ -61,7 +61,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} has no quorum. Nodes up: {{ $value }}."
           description: "Writes and linearizable reads fail until a quorum of nodes is up again. First start any one of the stopped nodes. Do not delete a data directory."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraInsufficientMembers.md
+          runbook: docs/runbooks/BitacoraInsufficientMembers.md
 
       - alert: BitacoraNoQuorum
         expr: |
@@ -76,7 +76,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} has no leader that can reach a quorum."
           description: "For 30 seconds there has been no leader, or only one that is partitioned from the quorum. Writes and linearizable reads fail or time out. First check how many nodes are up and whether they can reach each other."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraNoQuorum.md
+          runbook: docs/runbooks/BitacoraNoQuorum.md
 
       - alert: BitacoraMemberHasNoLeader
         expr: |
@@ -87,7 +87,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} has no leader."
           description: "The node cannot reach the leader, or the cluster cannot elect one. First check whether the other nodes have a leader."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraMemberHasNoLeader.md
+          runbook: docs/runbooks/BitacoraMemberHasNoLeader.md
 
       - alert: BitacoraTwoLeadersInOneTerm
         expr: |
@@ -98,7 +98,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} has {{ $value }} leaders in the same term."
           description: "This must never happen, unless two clusters use the same cluster label. First compare the cluster ids of the nodes. If the ids are equal, stop all clients and keep every data directory."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraTwoLeadersInOneTerm.md
+          runbook: docs/runbooks/BitacoraTwoLeadersInOneTerm.md
 
       - alert: BitacoraClusterIdMismatch
         expr: |
@@ -109,7 +109,7 @@ groups:
         annotations:
           summary: "The nodes of {{ $labels.cluster }} belong to {{ $value }} different clusters."
           description: "Nodes with different cluster ids refuse each other's messages. Some nodes have the wrong data directory or the wrong label. First list the cluster id of each node."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraClusterIdMismatch.md
+          runbook: docs/runbooks/BitacoraClusterIdMismatch.md
 
       # Clusters with one or two voters are excluded: they can never lose a node.
       - alert: BitacoraNoFaultTolerance
@@ -124,7 +124,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }}: if one more node fails, all writes stop."
           description: "Only a bare quorum of the voters is up to date. First postpone all restarts and rollouts. Then find the follower that is down or behind."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraNoFaultTolerance.md
+          runbook: docs/runbooks/BitacoraNoFaultTolerance.md
 
       # A rolling restart causes at most one leader change per node.
       - alert: BitacoraFrequentLeaderChanges
@@ -137,7 +137,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} had {{ $value | humanize }} leader changes in 15 minutes."
           description: "Writes block during each change, for up to about 2 seconds. First check the missed heartbeats, then the fsync latency, then the timer delays of the nodes."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraFrequentLeaderChanges.md
+          runbook: docs/runbooks/BitacoraFrequentLeaderChanges.md
 
       # A starting node reports term 0 until it has read its term from the disk.
       - alert: BitacoraFrequentLeaderChanges
@@ -152,7 +152,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} had {{ $value | humanize }} new terms in 10 minutes."
           description: "Elections repeat without a stable leader. First check for an asymmetric network partition, and for disks that stall for longer than the election timeout."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraFrequentLeaderChanges.md
+          runbook: docs/runbooks/BitacoraFrequentLeaderChanges.md
 
       - alert: BitacoraNodeRestarting
         expr: |
@@ -163,7 +163,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} started {{ $value }} times in 15 minutes."
           description: "The process is probably crash looping. First read the last error in the node's log."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraNodeRestarting.md
+          runbook: docs/runbooks/BitacoraNodeRestarting.md
 
   - name: bitacora-replication
     rules:
@@ -184,7 +184,7 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the heartbeats from {{ if $labels.peer }}{{ $labels.instance }} to {{ $labels.peer }}{{ else }}the leader to {{ $labels.instance }}{{ end }} fail."
           description: "The follower is down, slow or unreachable, or the network drops packets. First check whether one follower or all followers are affected. If all are, the leader is the likely cause."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraHeartbeatMisses.md
+          runbook: docs/runbooks/BitacoraHeartbeatMisses.md
 
       - alert: BitacoraFollowerLagging
         expr: |
@@ -196,7 +196,7 @@ groups:
         annotations:
           summary: "Follower {{ $labels.peer }} is {{ $value | humanizeDuration }} behind the leader."
           description: "The follower is too slow, or is catching up after downtime. Until then, the cluster tolerates one failure fewer. First check whether the lag grows or shrinks."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraFollowerLagging.md
+          runbook: docs/runbooks/BitacoraFollowerLagging.md
 
       # A follower without pending entries has nothing to acknowledge. irate() compares the last
       # two scrapes; `for` extends this to two minutes. A follower that installs a snapshot sends
@@ -214,7 +214,7 @@ groups:
         annotations:
           summary: "Follower {{ $labels.peer }} acknowledges no entries, although entries are pending."
           description: "The follower is down, unreachable, or rejects the leader's entries. First check that its process is running. Then check the results of its acknowledgements."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraReplicationStalled.md
+          runbook: docs/runbooks/BitacoraReplicationStalled.md
 
       - alert: BitacoraReplicationAckSlow
         expr: |
@@ -226,7 +226,7 @@ groups:
         annotations:
           summary: "Follower {{ $labels.peer }} has a p99 acknowledgement latency of {{ $value | humanizeDuration }}."
           description: "One slow follower does not delay writes while a majority is fast. First compare the fsync latency of this node with that of the other nodes."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraReplicationAckSlow.md
+          runbook: docs/runbooks/BitacoraReplicationAckSlow.md
 
       # `malformed` is excluded: a manual request with curl can cause it.
       - alert: BitacoraPeerMessagesRefused
@@ -238,7 +238,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} refuses messages from other nodes: {{ $labels.reason }}."
           description: "A node has a wrong address in its list of peers, or the data directory of another cluster. First compare the peers, names and cluster ids of the nodes."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraPeerMessagesRefused.md
+          runbook: docs/runbooks/BitacoraPeerMessagesRefused.md
 
   - name: bitacora-writes-and-reads
     rules:
@@ -255,7 +255,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }}: {{ $value | humanizePercentage }} of the writes fail."
           description: "The error rate is more than 14 times the error budget of 0.1 %. Two days at this rate exhaust the monthly budget. First check the result label of the failed writes."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraWriteErrorBudgetBurn.md
+          runbook: docs/runbooks/BitacoraWriteErrorBudgetBurn.md
 
       - alert: BitacoraWriteErrorBudgetBurn
         expr: |
@@ -268,7 +268,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }}: {{ $value | humanizePercentage }} of the writes have failed for hours."
           description: "The error rate is more than 6 times the error budget of 0.1 %. Five days at this rate exhaust the monthly budget. First check the result label of the failed writes."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraWriteErrorBudgetBurn.md
+          runbook: docs/runbooks/BitacoraWriteErrorBudgetBurn.md
 
       - alert: BitacoraWriteLatencyHigh
         expr: |
@@ -279,7 +279,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }}: p99 write latency is {{ $value | humanizeDuration }}."
           description: "1 % of the writes take at least this long. First check which phase takes the most time: queue, log, replicate, apply or respond."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraWriteLatencyHigh.md
+          runbook: docs/runbooks/BitacoraWriteLatencyHigh.md
 
       - alert: BitacoraReadErrors
         expr: |
@@ -291,7 +291,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }}: {{ $value | humanizePercentage }} of the {{ $labels.consistency }} reads fail."
           description: "A linearizable read needs a leader that can reach a majority. First check whether the cluster has one."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraReadErrors.md
+          runbook: docs/runbooks/BitacoraReadErrors.md
 
   - name: bitacora-storage
     rules:
@@ -304,7 +304,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }}: p99 WAL fsync latency is {{ $value | humanizeDuration }}."
           description: "The disk is slow or shared. On the leader, every write waits for fsync. First check what else uses this disk."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraWalFsyncSlow.md
+          runbook: docs/runbooks/BitacoraWalFsyncSlow.md
 
       - alert: BitacoraWalFsyncSlow
         expr: |
@@ -315,7 +315,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }}: p99 WAL fsync latency is {{ $value | humanizeDuration }}."
           description: "The disk stalls for longer than the shortest election timeout. First restart this node if it is the leader, so that another node takes over. Then check the disk."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraWalFsyncSlow.md
+          runbook: docs/runbooks/BitacoraWalFsyncSlow.md
 
       # Not increase(): the node stops at once, so only its last sample may contain the error.
       - alert: BitacoraWalErrors
@@ -327,7 +327,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }}: a WAL write or fsync failed."
           description: "The node has stopped, because the data on this disk must be checked before it is used again. First check the kernel messages and the free disk space."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraWalErrors.md
+          runbook: docs/runbooks/BitacoraWalErrors.md
 
       # A prediction needs at least 30 minutes of data.
       - alert: BitacoraDiskLow
@@ -341,7 +341,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }}: the disk will be full within 4 hours at the current rate."
           description: "First check what is growing: the log, the snapshots, or unrelated files."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraDiskLow.md
+          runbook: docs/runbooks/BitacoraDiskLow.md
 
       - alert: BitacoraDiskLow
         expr: |
@@ -353,7 +353,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }}: only {{ $value | humanizePercentage }} of the disk is free."
           description: "A node without enough free space refuses writes. First delete or move unrelated files. Never delete files in a data directory."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraDiskLow.md
+          runbook: docs/runbooks/BitacoraDiskLow.md
 
       # A separate rule, because it fires immediately. `reason` distinguishes it from the one above.
       - alert: BitacoraDiskLow
@@ -366,7 +366,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} refuses writes: free disk space is below the reserve."
           description: "If a majority of the nodes is low on disk space, the cluster refuses writes with status 507. First delete or move unrelated files. The node then accepts writes again without a restart."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraDiskLow.md
+          runbook: docs/runbooks/BitacoraDiskLow.md
 
       - alert: BitacoraStateNearlyFull
         expr: |
@@ -378,7 +378,7 @@ groups:
         annotations:
           summary: "The keys and values of node {{ $labels.instance }} have reached 90% of their limit."
           description: "At the limit, the leader refuses writes with status 507. Deletes always work. First find out which keys grow."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraStateNearlyFull.md
+          runbook: docs/runbooks/BitacoraStateNearlyFull.md
 
       # The node rejoins automatically in seconds. Its old data stays quarantined until an operator
       # removes it.
@@ -392,7 +392,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }}: the disk lost entries that the node had acknowledged."
           description: "An older copy of the data was restored, or the disk does not honor fsync. First check with bitacora doctor whether the node votes again. Then check the disk."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraEntriesLost.md
+          runbook: docs/runbooks/BitacoraEntriesLost.md
 
       - alert: BitacoraApplyBehindCommit
         expr: |
@@ -403,7 +403,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} has {{ $value }} committed entries that are not applied yet."
           description: "The node commits entries faster than it applies them. On the leader, writes wait. On a follower, stale reads return older data. First check the CPU of this node."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraApplyBehindCommit.md
+          runbook: docs/runbooks/BitacoraApplyBehindCommit.md
 
       # One or two failures of send or install are normal: the leader sends a snapshot again if a
       # follower disconnects.
@@ -417,7 +417,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }}: a snapshot failed ({{ $labels.op }})."
           description: "If create fails, the log keeps growing, or there are no new backups. If send or install fails, a follower that is far behind cannot catch up. First read the error in the node's log."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraSnapshotFailing.md
+          runbook: docs/runbooks/BitacoraSnapshotFailing.md
 
   - name: bitacora-runtime
     rules:
@@ -432,7 +432,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} runs its timers or sends its heartbeats late."
           description: "The process is starved of CPU. If it is the leader, its followers may elect another one. First check for CPU throttling, CPU contention and swapping."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraRuntimeStalls.md
+          runbook: docs/runbooks/BitacoraRuntimeStalls.md
 
       - alert: BitacoraFileDescriptorsLow
         expr: |
@@ -443,7 +443,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors."
           description: "Without free file descriptors, the node accepts no connections. First check how many connections are open, and which clients opened them."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraFileDescriptorsLow.md
+          runbook: docs/runbooks/BitacoraFileDescriptorsLow.md
 
       - alert: BitacoraVersionSkew
         expr: |
@@ -454,7 +454,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} has run {{ $value }} different versions for an hour."
           description: "A rollout probably stopped before the end. First check which version each node runs."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraVersionSkew.md
+          runbook: docs/runbooks/BitacoraVersionSkew.md
 
       # A cluster is insecure while it migrates to a secret. `insecure=clients` is a choice for
       # each network, so only the dashboard shows it.
@@ -467,7 +467,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} is insecure: anyone who can reach it can impersonate a peer."
           description: "With insecure=all, peer messages need no authentication or encryption. First check whether a migration to a cluster secret is in progress."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraInsecure.md
+          runbook: docs/runbooks/BitacoraInsecure.md
 
       # 0: the node issues its certificates itself, and always in time.
       - alert: BitacoraCertificateExpires
@@ -479,7 +479,30 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }}: the client-facing certificate expires in {{ $value | humanizeDuration }}."
           description: "After that, clients refuse to connect to this node. Other nodes are not affected. First replace the certificate: the node needs no restart."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraCertificateExpires.md
+          runbook: docs/runbooks/BitacoraCertificateExpires.md
+
+      - alert: BitacoraTokenExpires
+        expr: |
+          min by (cluster, job) (bitacora_token_expires_seconds{job="bitacora"} > 0) - time() < 7 * 24 * 3600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.cluster }}: a token expires in {{ $value | humanizeDuration }}."
+          description: "After that, the requests of its clients are refused. First run bitacora doctor, which names the token."
+          runbook: docs/runbooks/BitacoraTokenExpires.md
+
+      # A node forgets its last backup when it restarts. Daily backups may be two hours late.
+      - alert: BitacoraBackupOld
+        expr: |
+          time() - max by (cluster, job) (max_over_time(bitacora_backup_timestamp_seconds{job="bitacora"}[1d])) > 24 * 3600
+        for: 2h
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} has no backup from the last day."
+          description: "If a majority of the disks is lost, so are the writes since the last backup. First check the option backup_dir, or the job that takes backups."
+          runbook: docs/runbooks/BitacoraBackupOld.md
 
       - alert: BitacoraDiagnosticsLost
         expr: |
@@ -491,4 +514,4 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} drops log lines or trace spans."
           description: "Clients are not affected, but logs or traces are incomplete. First check whether the consumer of stderr and the trace collector are fast enough."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraDiagnosticsLost.md
+          runbook: docs/runbooks/BitacoraDiagnosticsLost.md

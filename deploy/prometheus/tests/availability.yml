@@ -108,7 +108,7 @@ tests:
             exp_annotations:
               summary: Prometheus has no bitacora node to scrape.
               description: Prometheus has no targets for the job bitacora, so no other alert can fire. First check the targets page and the scrape configuration of Prometheus.
-              runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraMemberNotScraped.md
+              runbook: docs/runbooks/BitacoraMemberNotScraped.md
 
   - name: a follower dies
     interval: 5s
@@ -152,7 +152,7 @@ tests:
             exp_annotations:
               summary: Node node3 of cluster c is down.
               description: Prometheus has failed to scrape this node for 2 minutes. First check that the process is running, and read the end of the node's log. Keep the data directory.
-              runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraMemberDown.md
+              runbook: docs/runbooks/BitacoraMemberDown.md
       - eval_time: 10m
         alertname: BitacoraReplicationStalled
         exp_alerts:
@@ -160,7 +160,7 @@ tests:
             exp_annotations:
               summary: Follower node3 acknowledges no entries, although entries are pending.
               description: The follower is down, unreachable, or rejects the leader's entries. First check that its process is running. Then check the results of its acknowledgements.
-              runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraReplicationStalled.md
+              runbook: docs/runbooks/BitacoraReplicationStalled.md
 
   - name: a follower that is installing a snapshot is not stalled
     interval: 5s
@@ -267,7 +267,7 @@ tests:
             exp_annotations:
               summary: "Cluster c has no quorum. Nodes up: 1."
               description: Writes and linearizable reads fail until a quorum of nodes is up again. First start any one of the stopped nodes. Do not delete a data directory.
-              runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraInsufficientMembers.md
+              runbook: docs/runbooks/BitacoraInsufficientMembers.md
 
   - name: a short election does not alert, an endless one does
     interval: 5s
@@ -490,17 +490,17 @@ tests:
             exp_annotations:
               summary: "Cluster c has no quorum. Nodes up: 0."
               description: Writes and linearizable reads fail until a quorum of nodes is up again. First start any one of the stopped nodes. Do not delete a data directory.
-              runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraInsufficientMembers.md
+              runbook: docs/runbooks/BitacoraInsufficientMembers.md
           - exp_labels: {job: bitacora, cluster: younger, severity: critical}
             exp_annotations:
               summary: "Cluster younger has no quorum. Nodes up: 0."
               description: Writes and linearizable reads fail until a quorum of nodes is up again. First start any one of the stopped nodes. Do not delete a data directory.
-              runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraInsufficientMembers.md
+              runbook: docs/runbooks/BitacoraInsufficientMembers.md
           - exp_labels: {job: bitacora, cluster: two, severity: critical}
             exp_annotations:
               summary: "Cluster two has no quorum. Nodes up: 1."
               description: Writes and linearizable reads fail until a quorum of nodes is up again. First start any one of the stopped nodes. Do not delete a data directory.
-              runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraInsufficientMembers.md
+              runbook: docs/runbooks/BitacoraInsufficientMembers.md
 
   - name: only Prometheus cannot reach the leader; its followers can
     interval: 5s

@@ -29,7 +29,7 @@ tests:
             exp_annotations:
               summary: 6% of the heartbeats from node1 to node3 fail.
               description: The follower is down, slow or unreachable, or the network drops packets. First check whether one follower or all followers are affected. If all are, the leader is the likely cause.
-              runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraHeartbeatMisses.md
+              runbook: docs/runbooks/BitacoraHeartbeatMisses.md
 
   - name: a follower is down for 20 s, as in a restart; no alert fires
     interval: 5s
@@ -136,7 +136,7 @@ tests:
             exp_annotations:
               summary: 6% of the heartbeats from the leader to node2 fail.
               description: The follower is down, slow or unreachable, or the network drops packets. First check whether one follower or all followers are affected. If all are, the leader is the likely cause.
-              runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraHeartbeatMisses.md
+              runbook: docs/runbooks/BitacoraHeartbeatMisses.md
 
   - name: a leader sends its heartbeats late
     interval: 15s

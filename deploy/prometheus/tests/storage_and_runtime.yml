@@ -77,12 +77,12 @@ tests:
             exp_annotations:
               summary: "Node soon: the disk will be full within 4 hours at the current rate."
               description: "First check what is growing: the log, the snapshots, or unrelated files."
-              runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraDiskLow.md
+              runbook: docs/runbooks/BitacoraDiskLow.md
           - exp_labels: {job: bitacora, cluster: c, instance: little, severity: critical}
             exp_annotations:
               summary: "Node little: only 9% of the disk is free."
               description: A node without enough free space refuses writes. First delete or move unrelated files. Never delete files in a data directory.
-              runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraDiskLow.md
+              runbook: docs/runbooks/BitacoraDiskLow.md
 
   - name: free space below the reserve
     interval: 15s
@@ -229,6 +229,33 @@ tests:
       - eval_time: 15m
         expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="BitacoraCertificateExpires",severity="warning",instance="node1"}', value: 1}]
+
+  # 7 days are 604800 s.
+  - name: a token expires in 7 days and 10 minutes, and is then renewed
+    interval: 1m
+    input_series:
+      - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
+      - {series: 'bitacora_token_expires_seconds{job="bitacora",cluster="c",instance="node1"}', values: 605400x20 7776000x10}
+      - {series: 'bitacora_token_expires_seconds{job="bitacora",cluster="d",instance="node1"}', values: 0x30}
+    promql_expr_test:
+      - {eval_time: 9m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
+      - eval_time: 18m
+        expr: max without (alertstate, job) (ALERTS{alertstate="firing"})
+        exp_samples: [{labels: '{alertname="BitacoraTokenExpires",severity="warning",cluster="c"}', value: 1}]
+      - {eval_time: 25m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
+
+  - name: one cluster has no backup, and in another the node with the last one restarts
+    interval: 4m
+    input_series:
+      - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
+      - {series: 'bitacora_backup_timestamp_seconds{job="bitacora",cluster="c",instance="node1"}', values: 0x450}
+      - {series: 'bitacora_backup_timestamp_seconds{job="bitacora",cluster="d",instance="node1"}', values: 0x450}
+      - {series: 'bitacora_backup_timestamp_seconds{job="bitacora",cluster="d",instance="node2"}', values: 0x150 36000x10 0x290}
+    promql_expr_test:
+      - {eval_time: 25h, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
+      - eval_time: 27h
+        expr: max without (alertstate, job) (ALERTS{alertstate="firing"})
+        exp_samples: [{labels: '{alertname="BitacoraBackupOld",severity="warning",cluster="c"}', value: 1}]
 
   - name: a disk lost what its node had acknowledged, and the old data is still there when the node is back
     interval: 15s

@@ -60,17 +60,17 @@ tests:
             exp_annotations:
               summary: "Cluster bad: 2% of the writes fail."
               description: "The error rate is more than 14 times the error budget of 0.1 %. Two days at this rate exhaust the monthly budget. First check the result label of the failed writes."
-              runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraWriteErrorBudgetBurn.md
+              runbook: docs/runbooks/BitacoraWriteErrorBudgetBurn.md
           - exp_labels: {job: bitacora, cluster: bad, severity: warning}
             exp_annotations:
               summary: "Cluster bad: 2% of the writes have failed for hours."
               description: "The error rate is more than 6 times the error budget of 0.1 %. Five days at this rate exhaust the monthly budget. First check the result label of the failed writes."
-              runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraWriteErrorBudgetBurn.md
+              runbook: docs/runbooks/BitacoraWriteErrorBudgetBurn.md
           - exp_labels: {job: bitacora, cluster: poor, severity: warning}
             exp_annotations:
               summary: "Cluster poor: 1% of the writes have failed for hours."
               description: "The error rate is more than 6 times the error budget of 0.1 %. Five days at this rate exhaust the monthly budget. First check the result label of the failed writes."
-              runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraWriteErrorBudgetBurn.md
+              runbook: docs/runbooks/BitacoraWriteErrorBudgetBurn.md
 
   - name: writes on either side of 250 ms
     interval: 1m
