@@ -6,11 +6,12 @@ mod error;
 mod observer;
 pub mod quarantine;
 mod sampler;
+mod systemd;
 mod tls_keys;
 
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bitacora_admission::{Admission, Capacity};
@@ -39,7 +40,7 @@ use bitacora_types::InstanceId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use self::environment::{Environment, Listener, SystemEnvironment};
+use self::environment::{Environment, Listener};
 pub use self::error::NodeError;
 use crate::api::server::bootstrap_routes::BootstrapState;
 use crate::api::server::listener::Server;
@@ -62,16 +63,6 @@ const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs a node until `stop` completes or the node fails. The node gets everything it needs through
 /// the arguments, so several nodes can run in one process.
 pub async fn run(
-    config: Config,
-    os: Os,
-    telemetry: Telemetry,
-    stop: impl Future<Output = ()> + Send,
-) -> Result<(), NodeError> {
-    run_with_environment(config, os, Arc::new(SystemEnvironment::default()), telemetry, stop).await
-}
-
-/// Like [`run`], with a custom network and log driver.
-pub async fn run_with_environment(
     config: Config,
     os: Os,
     environment: Arc<dyn Environment>,
@@ -267,6 +258,7 @@ impl Node {
         let peer_disconnects =
             self.serve((listener, etcd_listener), serving, threads, &auth_policy);
         let has_identity = known.is_some();
+        let supervised_store = self.notify_systemd(&bootstrapper, has_identity);
         let identity = match known {
             Some(known) => known,
             None => bootstrapper.acquire_identity().await?,
@@ -281,7 +273,7 @@ impl Node {
         };
         self.environment.observe_consensus(&consensus);
         consensus.leadership.spawn_crash_detector(peer_disconnects);
-        let store = self.start_store(&consensus);
+        let store = supervised_store.get_or_init(|| self.start_store(&consensus)).clone();
         let address = NodeIdentity { cluster: identity.cluster, node: identity.node };
         let inbox = Inbox::new(Some(address), Arc::new(consensus.clone()));
         let inbox = inbox.with_faults(LinkFaults::new(self.faults.clone()));
@@ -306,6 +298,15 @@ impl Node {
             reason = consensus.raft.wait_for_failure() => return Err(NodeError::Consensus(reason)),
         }
         Ok(Some(RunningNode { consensus, store, log: driver, _lock: lock }))
+    }
+
+    /// Reports the state of this node from now on. Returns the cell for its store.
+    fn notify_systemd(&self, bootstrapper: &Bootstrapper, has_data: bool) -> Arc<OnceLock<Store>> {
+        let (progress, store) = (bootstrapper.progress_text(), Arc::<OnceLock<_>>::default());
+        if self.environment.is_supervised() {
+            systemd::Notifier { progress, has_data, store: store.clone() }.spawn(&self.tasks);
+        }
+        store
     }
 
     /// Creates the store, and starts its background tasks.

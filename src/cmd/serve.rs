@@ -14,6 +14,7 @@ use bitacora_telemetry::{Metrics, Telemetry, Traces, diagnostics};
 use bitacora_types::NodeName;
 
 use super::check::CORRUPTION_ADVICE;
+use crate::node::environment::SystemEnvironment;
 use crate::node::{self, NodeError};
 
 /// With a lower limit on open files, the node warns.
@@ -97,7 +98,8 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
             }
         }
     };
-    let result = node::run(config, os, Telemetry { metrics, traces }, stop).await;
+    let system = Arc::new(SystemEnvironment::new(environment.contains_key("NOTIFY_SOCKET")));
+    let result = node::run(config, os, system, Telemetry { metrics, traces }, stop).await;
     // The node has ended, so this delays no request.
     if let Some(exporter) = exporter {
         exporter.shutdown(TRACE_FLUSH_TIMEOUT);

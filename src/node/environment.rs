@@ -59,15 +59,31 @@ pub trait Environment: Send + Sync + 'static {
 
     /// Receives the node's consensus before it starts. A simulation uses it.
     fn observe_consensus(&self, _consensus: &Consensus) {}
+
+    /// Whether systemd expects notifications.
+    fn is_supervised(&self) -> bool {
+        false
+    }
 }
 
 /// The environment of a real node.
-#[derive(Default)]
 pub struct SystemEnvironment {
     resolver: Resolver,
+    is_supervised: bool,
+}
+
+impl SystemEnvironment {
+    /// `is_supervised`: whether systemd expects notifications.
+    pub fn new(is_supervised: bool) -> Self {
+        Self { resolver: Resolver::default(), is_supervised }
+    }
 }
 
 impl Environment for SystemEnvironment {
+    fn is_supervised(&self) -> bool {
+        self.is_supervised
+    }
+
     fn transport(&self, thread: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport> {
         Arc::new(HttpTransport::new(thread, keyring, self.resolver.clone()))
     }
