@@ -51,5 +51,4 @@ ARG BITACORA_REVISION=unknown
 LABEL org.opencontainers.image.title="bitacora" \
       org.opencontainers.image.description="A replicated logbook and key-value store" \
       org.opencontainers.image.licenses="Apache-2.0" \
-      org.opencontainers.image.source="https://github.com/bitacora/bitacora" \
       org.opencontainers.image.revision="$BITACORA_REVISION"

@@ -75,7 +75,7 @@ class Bench:
             "bench",
             "--url",
             f"http://127.0.0.1:{nodes.leader()}",
-            "--json",
+            "--output=json",
             *options,
         ]
         self.process = subprocess.Popen(

@@ -4,6 +4,7 @@ key, and reads it from another node, with:
 - the wheel and the archive for x86-64, in a Debian with nothing but Python
 - the binaries for x86-64 and arm64, each alone in an empty root, without /proc, /etc and /tmp
 - the image, in Docker
+- the Debian package, under systemd
 
 The binary for macOS cannot run here. Its wheel, its signature and its minimum macOS are checked.
 
@@ -21,6 +22,7 @@ import shutil
 import struct
 import subprocess
 import time
+import zipfile
 from pathlib import Path
 
 import pytest
@@ -66,6 +68,7 @@ def prerequisites():
     assert os.geteuid() == 0, "chroot and namespaces need root"
     find_asset("SHA256SUMS")
     run(ROOT / ".ci/needs", "debootstrap", "ip", "qemu-aarch64-static", "unshare")
+    run(ROOT / ".ci/needs", "systemd-nspawn")
 
 
 @pytest.fixture(scope="module")
@@ -81,16 +84,17 @@ def archives(workdir):
 
 @pytest.fixture(scope="module")
 def debian(workdir):
-    """The root of a Debian with nothing but Python, and with the wheels in /srv."""
+    """The root of a Debian with nothing but Python and systemd, and the packages in /srv."""
     root = workdir / "debian"
     mirror = os.environ.get("DEBIAN_MIRROR", "").split()
     try:
-        run("debootstrap", "--variant=minbase", "--include=python3-pip", "bookworm", root, *mirror)
+        packages = "--include=python3-pip,systemd,dbus"
+        run("debootstrap", "--variant=minbase", packages, "bookworm", root, *mirror)
         # It finds PyPI, and trusts it, as this machine does.
         shutil.copy("/etc/resolv.conf", root / "etc")
         shutil.copy("/etc/ssl/certs/ca-certificates.crt", root / "etc/ssl/certs")
-        for wheel in ASSETS.glob("*.whl"):
-            shutil.copy(wheel, root / "srv")
+        for package in (*ASSETS.glob("*.whl"), *ASSETS.glob("*.deb")):
+            shutil.copy(package, root / "srv")
         yield root
     finally:
         run("rm", "-rf", "--one-file-system", root)
@@ -108,6 +112,48 @@ def wheel_install_s(debian):
 
 def test_checksums_match():
     run("sha256sum", "--check", "SHA256SUMS", cwd=ASSETS)
+
+
+def test_files_carry_the_licences_of_the_dependencies(archives):
+    licences = (archives[X86_64] / "THIRD-PARTY-LICENSES").read_text()
+    for expected in ("\ntokio 1.", "\nopenraft ", "Mozilla Public License", "Microsoft", "preact"):
+        assert expected in licences
+    for wheel in map(zipfile.ZipFile, ASSETS.glob("*.whl")):
+        (name,) = (it for it in wheel.namelist() if it.endswith("THIRD-PARTY-LICENSES"))
+        assert wheel.read(name).decode() == licences
+
+
+def test_debian_package_runs_a_node_under_systemd(debian):
+    script = r"""
+        dpkg -i /srv/bitacora_*_amd64.deb
+        [ "$(systemctl is-active bitacora)" = inactive ]
+        bitacora secret new --file cluster.secret
+        install -m 640 -g bitacora cluster.secret /etc/bitacora/
+        echo 'node_id = "a"
+              peers = "a=http://127.0.0.1:5000"
+              backup_dir = "/var/backups/bitacora"' >>/etc/bitacora/bitacora.toml
+        export BITACORA_CLUSTER_SECRET_FILE=/etc/bitacora/cluster.secret
+        # The wheel installs another binary in /usr/local/bin.
+        PATH=/usr/bin:/usr/sbin
+        systemctl enable --now bitacora
+        bitacora probe ready
+        bitacora put colour blue
+        dpkg -i /srv/bitacora_*_amd64.deb
+        systemctl restart bitacora
+        systemctl status bitacora | grep 'Status: "ready: leader'
+        [ "$(bitacora get colour)" = blue ]
+        until ls /var/backups/bitacora/*.bitacora; do sleep 1; done
+        dpkg --purge bitacora
+        [ "$(systemctl is-active bitacora)" = inactive ]
+        ls /var/lib/bitacora/identity
+        touch /srv/passed
+    """
+    (debian / "srv/check").write_text(script)
+    command = "/bin/bash -ex /srv/check"
+    nspawn = ["systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--private-network"]
+    boot = [f'systemd.run="{command}"', "systemd.default_standard_output=journal+console"]
+    run(*nspawn, "--directory", debian, "--boot", "--", *boot, timeout=TIMEOUT_S)
+    assert (debian / "srv/passed").exists()
 
 
 @pytest.mark.parametrize("target", [X86_64, ARM64])

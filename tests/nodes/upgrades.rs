@@ -1,5 +1,5 @@
-//! Data directories in a format that this release cannot read. The simulator tests that a leader
-//! does not upgrade the format before all members read it.
+//! Upgrades from earlier releases, and data directories in a format that this release cannot read.
+//! The simulator tests that a leader does not upgrade the format before all members read it.
 
 use crate::support;
 
@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use support::cluster::Cluster;
+use support::cluster::{Cluster, SLOW_ELECTIONS};
 use support::http::{get, put};
+use support::load::WriteLoad;
 use support::process::command;
-use support::{BITACORA, WAIT_TIMEOUT};
+use support::{BITACORA, WAIT_TIMEOUT, eventually};
 
 /// The checksum of each file below `dir`.
 fn checksums(dir: &Path) -> BTreeMap<PathBuf, u32> {
@@ -51,4 +52,53 @@ fn a_directory_in_an_unsupported_format_is_refused_and_left_untouched() {
     node.start();
     cluster.wait_until_ready();
     assert_eq!(cluster.nodes[0].send(&get("/v1/kv/colour")).expect_status(200).text(), "blue");
+}
+
+/// `scripts/release/freeze` writes these files.
+#[test]
+fn the_data_of_each_release_is_served_and_replicated_to_a_new_node() {
+    let releases = fs::read_dir("tests/data/releases").unwrap().map(|it| it.unwrap().path());
+    let releases: Vec<_> = releases.filter(|path| path.is_dir()).collect();
+    assert!(!releases.is_empty());
+    for release in releases {
+        let mut cluster = Cluster::unstarted(1, &[]);
+        let (node, release) = (&mut cluster.nodes[0], release.canonicalize().unwrap());
+        let (from, to) = (release.display(), node.data_dir.display());
+        node.shell(&format!("mkdir -p '{to}' && tar -xzf '{from}/node1.tar.gz' -C '{to}'"), 0);
+        node.shell(&format!("bitacora backup verify '{from}/backup.bitacora'"), 0);
+        let url = node.url();
+        node.move_to(node.port, &["--advertise", &url]);
+        node.start();
+        cluster.wait_until_ready();
+        let joined = cluster.add_joiner(&[0], &[]);
+        cluster.nodes[joined].start();
+        let node = &cluster.nodes[joined];
+        eventually("the new node is ready", WAIT_TIMEOUT, || node.is_ready().then_some(()));
+        let expected = fs::read_to_string(release.join("export.ndjson")).unwrap();
+        let (exported, _) = node.shell("bitacora export", 0);
+        assert!(exported.lines().skip(1).eq(expected.lines().skip(1)), "{exported}");
+        node.shell("bitacora history colour | grep 'it was red'", 0);
+        cluster.wait_all_caught_up();
+    }
+}
+
+/// `scripts/test-upgrade` names the binary of the previous release. Without one, this is a rolling
+/// restart.
+#[test]
+fn no_write_is_lost_in_a_rolling_upgrade_or_its_rollback() {
+    let previous = std::env::var("BITACORA_TEST_PREVIOUS").unwrap_or_else(|_| BITACORA.into());
+    let run_previous = ["sh", "-c", "shift; exec \"$0\" \"$@\"", &previous];
+    let mut cluster = Cluster::unstarted(3, &SLOW_ELECTIONS);
+    cluster.nodes.iter_mut().for_each(|node| node.start_with_wrapper(&run_previous));
+    cluster.wait_until_ready();
+    let ports: Vec<_> = cluster.nodes.iter().map(|node| node.port).collect();
+    let load = WriteLoad::start("load", &ports, 3);
+    // One node is upgraded and rolled back. Then all are upgraded.
+    for (node, wrapper) in [(0, &[][..]), (0, &run_previous), (0, &[]), (1, &[]), (2, &[])] {
+        load.wait_for_acks(50, "between two restarts");
+        assert_eq!(cluster.nodes[node].stop(), 0);
+        cluster.nodes[node].start_with_wrapper(wrapper);
+        cluster.wait_until_ready();
+    }
+    support::history::check_history(&cluster, load.finish());
 }
