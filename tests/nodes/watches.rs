@@ -252,7 +252,7 @@ fn a_bad_watch_is_refused_with_the_reason() {
     refused("/v1/watch?from=1&state=true", "needs no from=");
     refused("/v1/watch?key=", "at least one byte");
     refused("/v1/watch?key=a&prefix=b", "prefix: use key for one key, or prefix");
-    refused("/v1/kv/a?at=-1", "at: must be a whole number");
+    refused("/v1/kv/a?at=-1", "at: must be an index");
     refused("/v1/history/a?limit=0", "from 1 to 1000");
     node.send(&get("/v1/kv/a?at=99999&timeout=50ms")).expect_status(504);
 }

@@ -371,6 +371,7 @@ test.describe('on a Spanish phone', () => {
             await checkPage(page);
         }
         await button(page, 'English').click();
+        await open(page, 'Try it');
         await expect(animation(page)).toContainText('committed');
         await expect(page.locator('html')).toHaveAttribute('lang', 'en');
     });

@@ -279,14 +279,14 @@ fn a_snapshot_with_any_byte_flipped_or_missing_or_added_is_refused_sn2() {
         assert!(snapshot::decode(&bytes[..place], u64::MAX).is_err(), "cut at {place}");
     }
     let mut newer = bytes.clone();
-    newer[8] = 9;
+    newer[8] = 200;
     let result = snapshot::decode(&*newer, u64::MAX);
     assert!(matches!(result, Err(snapshot::SnapshotError::Corrupt(_))));
     let end = newer.len() - 4;
     let checksum = crc32c::crc32c(&newer[..end]).to_le_bytes();
     newer[end..].copy_from_slice(&checksum);
     let result = snapshot::decode(&*newer, u64::MAX);
-    assert!(matches!(result, Err(snapshot::SnapshotError::Format(UnsupportedFormat::TooNew(9)))));
+    assert!(matches!(result, Err(snapshot::SnapshotError::Format(UnsupportedFormat::TooNew(200)))));
     let longer = [&*bytes, b"\0"].concat();
     assert!(matches!(
         snapshot::decode(&*longer, u64::MAX),
@@ -959,6 +959,7 @@ fn there_are_at_most_10000_tokens_and_without_them_the_state_is_as_before() {
     let mut empty = State::new();
     empty.apply(at(20_002), None);
     assert_ne!(state.current().hash(), empty.current().hash());
+    state.drop_tokens();
     state.start_new_cluster(at(30_000));
     empty.start_new_cluster(at(30_000));
     assert_eq!(state.current().hash(), empty.current().hash());
