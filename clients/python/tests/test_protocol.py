@@ -421,7 +421,7 @@ def test_forgotten_changes_fail_a_watch_and_restart_a_mirror(run: Run) -> None:
     for text in (b'{"state":[{"key":"a","value":"1"}]}\n{"ind', b'ex":9}\n'):
         for group in mirror.read(text):
             _sessions.apply(group, keys)
-    assert keys == {"a": 1}
+    assert keys == {"a": "1"}
     assert "from=10" in run(mirror.open(), lambda _: alive).url
     mirror.ended(gone)
     assert "state=true" in run(mirror.open(), lambda _: alive).url
