@@ -908,9 +908,13 @@ fn a_rotation_keeps_the_old_token_and_a_revocation_removes_both_tn1() {
     assert_eq!(outcomes[3..], [TokenOutcome::NotFound; 2].map(Outcome::Token));
     assert_eq!(state.current().newest_token(&name).unwrap().0, TokenId::new(2));
     assert_eq!(state.current().token(TokenId::new(5)).unwrap().expiry.unix_ms, 1, "not later");
-    entries.push(change(TokenChange::Revoke { name }));
-    let left: Vec<_> = run(&entries).0.current().tokens().map(|(id, _)| id.get()).collect();
-    assert_eq!(left, [6]);
+    let renew = change(TokenChange::Renew { id: TokenId::new(5), expiry: EXPIRY });
+    let (_, outcomes) = run(&[&entries[..], &[renew]].concat());
+    assert_eq!(outcomes[5], Outcome::Token(TokenOutcome::NotFound), "it was replaced");
+    for last in [change(TokenChange::Revoke { name }), end(2)] {
+        let (state, _) = run(&[&entries[..], &[last]].concat());
+        assert_eq!(state.current().tokens().map(|(id, _)| id.get()).collect::<Vec<_>>(), [6]);
+    }
 }
 
 /// The same entry, requested with this token.

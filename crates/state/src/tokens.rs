@@ -75,21 +75,15 @@ impl Tokens {
                 TokenOutcome::Exists
             }
             TokenChange::Create(new) => self.create(at, new),
-            TokenChange::Renew { id, expiry } => self.set_expiry(id, expiry),
+            TokenChange::Renew { id, expiry } if self.is_newest(id) => self.set_expiry(id, expiry),
+            TokenChange::Renew { .. } => TokenOutcome::NotFound,
             TokenChange::Rotate { old, old_expiry, new } => self.rotate(at, old, old_expiry, *new),
             TokenChange::Revoke { name } => {
                 let ids: Vec<_> = self.named(&name).collect();
                 let removed = ids.into_iter().filter_map(|id| self.remove(id)).count();
                 if removed > 0 { TokenOutcome::Applied } else { TokenOutcome::NotFound }
             }
-            TokenChange::Expire { id, expires_unix_ms } => {
-                let token = self.by_id.get(&id);
-                if token.is_none_or(|token| token.expiry.unix_ms != expires_unix_ms) {
-                    return TokenOutcome::NotFound;
-                }
-                self.remove(id);
-                TokenOutcome::Applied
-            }
+            TokenChange::Expire { id, expires_unix_ms } => self.expire(id, expires_unix_ms),
         }
     }
 
@@ -115,14 +109,35 @@ impl Tokens {
         old_expiry: TokenExpiry,
         new: NewToken,
     ) -> TokenOutcome {
-        let Some(token) = self.by_id.get(&old).filter(|token| token.name == new.name) else {
+        let replaced: Vec<_> = self.named(&new.name).collect();
+        if !replaced.contains(&old) {
             return TokenOutcome::NotFound;
-        };
-        let unix_ms = token.expiry.unix_ms.min(old_expiry.unix_ms);
-        match self.create(at, new) {
-            TokenOutcome::Applied => self.set_expiry(old, TokenExpiry { unix_ms, ..old_expiry }),
-            refused => refused,
         }
+        let outcome = self.create(at, new);
+        for id in replaced.into_iter().filter(|_| outcome == TokenOutcome::Applied) {
+            let before = self.by_id.get(&id).map_or(0, |token| token.expiry.unix_ms);
+            self.set_expiry(
+                id,
+                TokenExpiry { unix_ms: before.min(old_expiry.unix_ms), ..old_expiry },
+            );
+        }
+        outcome
+    }
+
+    /// Also removes the tokens that this one has replaced. Otherwise one of them would be the newest
+    /// again, and could be renewed.
+    fn expire(&mut self, id: TokenId, expires_unix_ms: u64) -> TokenOutcome {
+        let token = self.by_id.get(&id).filter(|token| token.expiry.unix_ms == expires_unix_ms);
+        let Some(token) = token else { return TokenOutcome::NotFound };
+        let replaced: Vec<_> = self.named(&token.name).take_while(|other| *other != id).collect();
+        for id in replaced.into_iter().chain([id]) {
+            self.remove(id);
+        }
+        TokenOutcome::Applied
+    }
+
+    fn is_newest(&self, id: TokenId) -> bool {
+        self.by_id.get(&id).is_some_and(|token| self.named(&token.name).next_back() == Some(id))
     }
 
     fn set_expiry(&mut self, id: TokenId, expiry: TokenExpiry) -> TokenOutcome {

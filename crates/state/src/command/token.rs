@@ -27,7 +27,7 @@ pub enum TokenChange {
     Rotate {
         /// The existing token.
         old: TokenId,
-        /// Its new expiry, unless it expires earlier.
+        /// The new expiry of all existing tokens with its name, unless they expire earlier.
         old_expiry: TokenExpiry,
         /// The token that replaces it.
         new: Box<NewToken>,
@@ -37,7 +37,8 @@ pub enum TokenChange {
         /// Their name.
         name: TokenName,
     },
-    /// Removes a token, unless it was renewed after the leader has found it expired.
+    /// Removes a token and those that it has replaced, unless it was renewed after the leader has
+    /// found it expired.
     Expire {
         /// The token.
         id: TokenId,
