@@ -88,6 +88,12 @@ async fn save(args: &BackupArgs, file: &Path) -> Result<Exit, CliError> {
         return Err(CliError::Other(format!("{file} already exists; --force replaces it")));
     }
     let source = match &args.data_dir {
+        Some(dir) if is_inside(file, dir) => {
+            let (file, dir) = (file.display(), dir.display());
+            return Err(CliError::Usage(format!(
+                "{file} belongs to the node: write outside {dir}"
+            )));
+        }
         Some(dir) => Source::Files(Box::new(read_data_dir(dir)?)),
         None => Source::Node(Box::new(start_download(args, &request).await?)),
     };
@@ -137,6 +143,11 @@ async fn start_download(args: &BackupArgs, request: &Request) -> Result<Download
     opened
 }
 
+/// Whether `file` exists below `dir`.
+fn is_inside(file: &Path, dir: &Path) -> bool {
+    matches!((file.canonicalize(), dir.canonicalize()), (Ok(file), Ok(dir)) if file.starts_with(&dir))
+}
+
 fn read_data_dir(dir: &Path) -> Result<Backup, CliError> {
     let (os, _lock, name) = (Os::system(), lock_data_dir(dir)?, dir.display());
     let failed = |error: &dyn std::fmt::Display| {
@@ -144,9 +155,15 @@ fn read_data_dir(dir: &Path) -> Result<Backup, CliError> {
     };
     let empty = || CliError::Other(format!("{name} has no data: its node never had an entry"));
     let identity = identity::load(&*os.disk, dir).map_err(|error| failed(&error))?;
+    let identity = identity.filter(|identity| identity.has_log).ok_or_else(empty)?;
     output::print_stderr(&format!("reading the snapshot and the log in {name}"));
-    let backup = Backup::from_files(&os, &identity.ok_or_else(empty)?, dir, &dir.join(LOG_DIR));
-    backup.map_err(|error| failed(&error))?.ok_or_else(empty)
+    let backup = Backup::from_files(&os, &identity, dir, &dir.join(LOG_DIR));
+    match backup {
+        Err(error) if error.is_corruption() => {
+            Err(CliError::CorruptBackup { file: name.to_string(), reason: error.to_string() })
+        }
+        backup => backup.map_err(|error| failed(&error))?.ok_or_else(empty),
+    }
 }
 
 /// Where the bytes of a backup come from.

@@ -83,10 +83,12 @@ pub(super) fn lock_data_dir(dir: &Path) -> Result<Option<Box<dyn Send + Sync>>, 
 /// Verifies a data directory.
 pub fn check(args: &CheckArgs) -> Result<Exit, CliError> {
     let (disk, _lock) = (SystemDisk, lock_data_dir(&args.dir)?);
+    let identity = identity::load(&disk, &args.dir);
+    let had_log = matches!(&identity, Ok(Some(identity)) if identity.has_log);
     let parts = [
-        check_identity(&disk, &args.dir)?,
+        check_identity(identity)?,
         check_snapshot(&disk, &args.dir),
-        check_log(&disk, &args.dir.join(LOG_DIR)),
+        check_log(&disk, &args.dir.join(LOG_DIR), had_log),
     ];
     let is_intact = parts.iter().all(|part| part.is_intact);
     match args.output {
@@ -114,8 +116,10 @@ pub fn check(args: &CheckArgs) -> Result<Exit, CliError> {
     Ok(if is_intact { Exit::Ok } else { Exit::Corrupt })
 }
 
-fn check_identity(disk: &SystemDisk, dir: &Path) -> Result<CheckResult, CliError> {
-    Ok(match identity::load(disk, dir) {
+fn check_identity(
+    loaded: Result<Option<Identity>, identity::IdentityError>,
+) -> Result<CheckResult, CliError> {
+    Ok(match loaded {
         Ok(Some(identity)) => {
             CheckResult::intact(format_identity(&identity), identity_json(&identity))
         }
@@ -173,11 +177,21 @@ fn check_snapshot(disk: &SystemDisk, dir: &Path) -> CheckResult {
     }
 }
 
-fn check_log(disk: &SystemDisk, dir: &Path) -> CheckResult {
+fn check_log(disk: &SystemDisk, dir: &Path, must_exist: bool) -> CheckResult {
+    let missing = || {
+        if must_exist {
+            CheckResult::corrupt("log", &bitacora_wal::WalError::Missing(dir.to_owned()))
+        } else {
+            CheckResult::intact("log        none", Json::Null)
+        }
+    };
     if matches!(disk.list(dir), Err(error) if error.kind() == io::ErrorKind::NotFound) {
-        return CheckResult::intact("log        none", Json::Null);
+        return missing();
     }
     let report = match bitacora_wal::inspect(disk, dir) {
+        Ok(report) if report.segments.is_empty() && matches!(report.verdict, Verdict::Clean) => {
+            return missing();
+        }
         Ok(report) => report,
         Err(error) => return CheckResult::corrupt("log", &error),
     };

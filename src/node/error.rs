@@ -143,30 +143,14 @@ impl NodeError {
 
     /// Whether the data directory is corrupt.
     pub fn is_corruption(&self) -> bool {
-        let Self::Start(error) = self else {
-            return matches!(
-                self,
-                Self::Corrupt(_)
-                    | Self::RepeatedDataLoss { .. }
-                    | Self::Bootstrap(BootstrapError::Identity(
-                        IdentityError::Corrupt(_) | IdentityError::OrphanedFile(_)
-                    ))
-            );
-        };
-        match error {
-            StartError::Wal(error) => error.is_corruption(),
-            StartError::Snapshot { .. }
-            | StartError::NoSnapshot(_)
-            | StartError::Identity(IdentityError::Corrupt(_) | IdentityError::OrphanedFile(_)) => {
-                true
-            }
-            StartError::Identity(
-                IdentityError::Io(_) | IdentityError::AlreadyExists | IdentityError::Format(_),
-            )
-            | StartError::Io(_)
-            | StartError::NewerFormat { .. }
-            | StartError::Config(_)
-            | StartError::Raft(_) => false,
+        match self {
+            Self::Start(error) => error.is_corruption(),
+            Self::Corrupt(_)
+            | Self::RepeatedDataLoss { .. }
+            | Self::Bootstrap(BootstrapError::Identity(
+                IdentityError::Corrupt(_) | IdentityError::OrphanedFile(_),
+            )) => true,
+            _ => false,
         }
     }
 }

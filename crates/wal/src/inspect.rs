@@ -100,6 +100,9 @@ impl ReadOnlyLog {
     pub fn open(disk: &dyn Disk, dir: &Path) -> Result<Self, WalError> {
         let mut report = Report::default();
         let (content, map) = read_all(disk, dir, &DirListing::read(disk, dir)?, &mut report)?;
+        if report.segments.is_empty() {
+            return Err(WalError::Missing(dir.to_owned()));
+        }
         Ok(Self { report, view: View::new(content, map, 0) })
     }
 

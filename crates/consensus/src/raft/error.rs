@@ -56,6 +56,23 @@ pub enum StartError {
 }
 
 impl StartError {
+    /// Whether the files themselves are wrong, so that another attempt does not help.
+    pub fn is_corruption(&self) -> bool {
+        match self {
+            Self::Wal(error) => error.is_corruption(),
+            Self::Snapshot { .. }
+            | Self::NoSnapshot(_)
+            | Self::Identity(IdentityError::Corrupt(_) | IdentityError::OrphanedFile(_)) => true,
+            Self::Identity(
+                IdentityError::Io(_) | IdentityError::AlreadyExists | IdentityError::Format(_),
+            )
+            | Self::Io(_)
+            | Self::NewerFormat { .. }
+            | Self::Config(_)
+            | Self::Raft(_) => false,
+        }
+    }
+
     /// The error for a snapshot that cannot be read: either the disk failed, or the file is
     /// corrupt.
     pub(super) fn from_snapshot_error(file: String, error: &io::Error) -> Self {
