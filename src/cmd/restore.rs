@@ -26,6 +26,8 @@ use crate::node::{LOCK_FILE, LOG_DIR};
 
 /// The directory that a new file system contains.
 const LOST_AND_FOUND: &str = "lost+found";
+/// The data directory in `deploy/systemd`.
+const SERVICE_DATA_DIR: &str = "/var/lib/bitacora";
 
 /// `bitacora restore`.
 #[derive(Debug, clap::Args)]
@@ -170,12 +172,16 @@ fn next_steps(args: &RestoreArgs, had_tokens: bool) -> String {
     );
     let others =
         format!("Then start each other node with an empty data directory and --join {url}");
+    if data_dir == Path::new(SERVICE_DATA_DIR) {
+        return format!(
+            "Start this node:\n  systemctl start bitacora\nThen start each other node with an \
+             empty data directory and the option join = \"{url}\""
+        );
+    }
     if had_tokens || !url.is_loopback() {
         return format!(
-            "Start this node with your usual options, such as its systemd unit. With the old \
-             cluster secret, clients keep their CA certificate. To start it here, with the secret \
-             in cluster.secret or else a new one:\n  \
-             bitacora secret new --file cluster.secret\n  \
+            "Copy the old cluster secret to cluster.secret. With a new one, from `bitacora secret \
+             new`, all clients need a new CA certificate. Then start this node:\n  \
              {serve} --cluster-secret-file cluster.secret\n{others}"
         );
     }

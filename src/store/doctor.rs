@@ -355,10 +355,13 @@ fn recovery_advice(cluster: &str, members: &[MemberReport]) -> String {
         return "restore your last backup, as docs/backup.md describes".into();
     };
     format!(
-        "save the data of {}: `bitacora backup state.bitacora --stale --url {}`. Then stop all \
-         nodes and run `bitacora restore state.bitacora --data-dir restored/node1`, which \
-         prints the next steps. The last writes may be missing",
-        member.name, member.client_url
+        "save the data of {name}: `bitacora backup state.bitacora --stale --url {}`. The last \
+         writes may be missing. With systemd or Kubernetes, continue with \
+         docs/backup.md#restore. Otherwise stop all nodes, and run `bitacora restore \
+         state.bitacora --node-id {name} --advertise {} --data-dir restored/{name}` on its host",
+        member.client_url,
+        member.url,
+        name = member.name
     )
 }
 
@@ -745,7 +748,8 @@ mod tests {
         let next = &diagnosis(&members).findings[0].next;
         let backup = "`bitacora backup state.bitacora --stale --url http://n2:5000`";
         assert!(next.contains(backup), "{next}");
-        let restore = "`bitacora restore state.bitacora --data-dir restored/node1`";
+        let restore =
+            "state.bitacora --node-id n2 --advertise http://n2:5000 --data-dir restored/n2`";
         assert!(next.contains(restore), "{next}");
     }
 

@@ -32,12 +32,15 @@ fn both_tokens_work_after_a_rotation_until_the_grace_period_or_a_revocation_ends
     node.send(&keep_alive.token(&second)).expect_status(200);
 
     let third = issue(node, "rotate web --grace 0s");
-    let has_expired = || (write_status(node, &second) != 200).then_some(());
-    eventually("the grace period ends", WAIT_TIMEOUT, has_expired);
-    assert_eq!([&first, &third].map(|token| write_status(node, token)), [200; 2]);
+    for old in [&first, &second] {
+        let has_expired = || (write_status(node, old) != 200).then_some(());
+        eventually("the grace period ends for all old tokens", WAIT_TIMEOUT, has_expired);
+    }
+    let fourth = issue(node, "rotate web");
+    assert_eq!([&third, &fourth].map(|token| write_status(node, token)), [200; 2]);
     node.send(&post("/v1/tokens/web/rotate", "").token(&third)).expect_status(403);
     node.shell("bitacora token revoke web", 0);
-    assert!([&first, &third].iter().all(|token| matches!(write_status(node, token), 401 | 403)));
+    assert!([&third, &fourth].iter().all(|token| matches!(write_status(node, token), 401 | 403)));
     assert_eq!(node.send(&post("/v1/tokens/web/renew", "")).code(), "token_not_found");
     let (status, _) = node.shell("bitacora status", 0);
     assert_eq!(status.matches("  https://").count(), 3, "{status}");
@@ -101,6 +104,10 @@ fn a_lost_majority_is_recovered_from_a_stopped_node_and_clients_keep_their_token
 
     let node = &mut cluster.nodes[leader];
     node.shell(&backup, 0);
+    node.shell(&format!("bitacora backup '{dir}/identity' --force --data-dir '{dir}'"), 64);
+    node.shell(&format!("cp -a '{dir}' copy && rm copy/log/*"), 0);
+    node.shell("bitacora check copy", 74);
+    node.shell("bitacora backup other --data-dir copy", 74);
     let restore =
         format!("bitacora restore saved --node-id {} --advertise {}", node.name, node.url());
     let (printed, _) = node.shell(&format!("{restore} --data-dir 'new dir'"), 0);
@@ -110,9 +117,9 @@ fn a_lost_majority_is_recovered_from_a_stopped_node_and_clients_keep_their_token
     let commands: Vec<_> = printed.lines().filter(|line| line.starts_with("  bitacora")).collect();
     let read = format!("BITACORA_TOKEN={token} bitacora get app/n");
     let script = format!(
-        "{}; {} --exit-with-parent $$ >&2 &
+        "{} --exit-with-parent $$ >&2 &
          for _ in $(seq 300); do {read} && break; sleep 0.1; done; kill $!; wait",
-        commands[0], commands[1]
+        commands[0]
     );
     let (printed, log) = node.shell(&script, 0);
     assert!(printed.ends_with("49"), "{printed}\n{log}");

@@ -220,7 +220,9 @@ fn format_unknown_outcome(url: &str, kind: RequestKind) -> String {
     let command = match kind {
         RequestKind::Read | RequestKind::Write => "`bitacora log` or a read".to_owned(),
         RequestKind::WriteWithId(id) => {
-            format!("`curl {url}/v1/writes/{id:032x}`, with the URL of any node,")
+            let credentials = r#" --cacert "$BITACORA_CA_FILE" --oauth2-bearer "$BITACORA_TOKEN""#;
+            let options = if url.starts_with("https:") { credentials } else { "" };
+            format!("`curl{options} {url}/v1/writes/{id:032x}`, with the URL of any node,")
         }
         RequestKind::KeepAlive => "`bitacora lease list`".to_owned(),
         RequestKind::ClusterChange => "`bitacora cluster members`".to_owned(),
