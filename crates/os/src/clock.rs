@@ -40,10 +40,10 @@ pub fn rfc3339(unix_ms: u64) -> String {
 }
 
 /// Parses a time of RFC 3339, like `2026-12-31T23:59:59Z`, to milliseconds since 1970. A space may
-/// replace the `T`. `None` if it is invalid or before 1970.
+/// replace the `T`. A time before 1970 gives 0. `None` if it is invalid.
 pub fn parse_rfc3339(text: &str) -> Option<u64> {
     let at = time::OffsetDateTime::parse(text, &Rfc3339).ok()?;
-    u64::try_from(at.unix_timestamp_nanos() / 1_000_000).ok()
+    u64::try_from(at.unix_timestamp_nanos().max(0) / 1_000_000).ok()
 }
 
 /// The date and time for milliseconds since 1970. Saturates in the year 9999.

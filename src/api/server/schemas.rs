@@ -101,7 +101,7 @@ fn scalars() -> Json {
         },
         "Acks": {"anyOf": [string_enum(&["quorum", "all"]), {"type": "integer", "minimum": 1}]},
         "Consistency": string_enum(&["linearizable", "lease", "stale"]),
-        "Duration": {"type": "string", "pattern": "^[0-9]{1,12}(ms|s|m|h|d)$"},
+        "Duration": {"type": "string", "pattern": "^[0-9]{1,11}(ms|s|m|h|d)$"},
         "At": {"anyOf": [
             unsigned(), ref_to("Duration"), {"type": "string", "format": "date-time"},
         ]},

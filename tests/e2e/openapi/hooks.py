@@ -21,6 +21,7 @@ RULES = [
     "use key for one key, or prefix, start and end for several",
     "gives the current keys, so it needs no from=",
     "must be from 1s to 365 days",
+    "is in the future",
     # The name of a lock is a part of keys.
     "a key may have at most 4096 bytes",
     # schemathesis sends the name of the parameter instead of a value.
@@ -43,7 +44,7 @@ REPLACEMENTS = {
     "at": (r"\d+", "1"),
     "dry_run": (r"false|", "true"),
     "follow": (r"true|", "false"),
-    "max_staleness": (r"\d+(ms|s|m|h)", "1ms"),
+    "max_staleness": (r"\d+(ms|s|m|h|d)", "1ms"),
     "min_index": (r"\d+", "0"),
     "timeout": (r"\d+(ms|s|m)", "10s"),
     "wait": (r"\d+(ms|s|m)", "1s"),
