@@ -46,6 +46,7 @@ fn a_prefix_is_put_back_as_it_was_with_its_bytes_types_and_expiry() {
     assert!(before.contains(&json!({"key": "app/session", "value": "open", "ttl_ms": 3_600_000})));
 
     node.shell("bitacora del --prefix ''", 64);
+    assert!(node.shell("bitacora put app/a --file /dev/zero", 1).1.contains("no node accepts"));
     let (_, advice) = node.shell("bitacora del --prefix app/", 0);
     node.shell(advice.strip_prefix("to undo: ").unwrap(), 0);
     assert_eq!(contents(node, "app/"), before);
@@ -74,6 +75,7 @@ fn a_failed_export_deletes_nothing_and_a_refused_line_fails_the_import() {
     let (_, error) = node.shell("bitacora export app/ --at soon | bitacora import - --prune", 1);
     assert!(error.contains("Nothing was imported"), "{error}");
     node.shell("bitacora export app/ >all && head -n 2 all | bitacora import - --prune", 1);
+    node.shell("bitacora export app/ --at 1h | bitacora import - --prune", 1);
     node.shell("bitacora del --prefix app/ | grep '3 keys deleted'", 0);
     let token = "bitacora token create a --read app/ --write app/a/ --write app/c/";
     let (summary, error) = node.shell(&format!("BITACORA_TOKEN=$({token}) bitacora import all"), 1);

@@ -1,10 +1,11 @@
 //! `--curl`: the curl command that sends the same request.
 
+use std::fs::File;
 use std::io::{IsTerminal, Read};
 use std::path::PathBuf;
 
 use bitacora_client::{Client, Method, Request};
-use bitacora_os::disk::read_file;
+use bitacora_types::BODY_MAX_BYTES;
 use bytes::Bytes;
 
 use super::error::CliError;
@@ -26,23 +27,29 @@ impl BodySource {
     pub fn read(self) -> Result<Bytes, CliError> {
         match self {
             Self::Inline(bytes) => Ok(bytes),
-            Self::File(path) => read_file(&path)
-                .map(Bytes::from)
-                .map_err(|error| CliError::io(format!("cannot read {}", path.display()), error)),
+            Self::File(path) => read_body(File::open(&path), &path.display().to_string()),
             Self::Stdin => {
                 if std::io::stdin().is_terminal() {
                     output::print_stderr(
                         "reading from stdin; press Ctrl-D on an empty line to finish",
                     );
                 }
-                let mut bytes = Vec::new();
-                std::io::stdin()
-                    .read_to_end(&mut bytes)
-                    .map_err(|error| CliError::io("cannot read stdin", error))?;
-                Ok(bytes.into())
+                read_body(Ok(std::io::stdin()), "stdin")
             }
         }
     }
+}
+
+fn read_body(source: std::io::Result<impl Read>, name: &str) -> Result<Bytes, CliError> {
+    let mut bytes = Vec::new();
+    let read = source.and_then(|source| source.take(BODY_MAX_BYTES + 1).read_to_end(&mut bytes));
+    if read.map_err(|error| CliError::io(format!("cannot read {name}"), error))? as u64
+        > BODY_MAX_BYTES
+    {
+        let limit = format!("{name} has more than {BODY_MAX_BYTES} bytes, which no node accepts");
+        return Err(CliError::Other(limit));
+    }
+    Ok(bytes.into())
 }
 
 /// The command for a request to the first node of a client.

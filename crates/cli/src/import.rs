@@ -30,8 +30,9 @@ use super::progress::Progress;
 /// Limits of one transaction. It may have one larger value.
 const BATCH_KEYS_MAX: usize = 1000;
 const BATCH_MAX_BYTES: usize = 1 << 20;
-/// The shortest TTL that the HTTP API grants.
+/// The TTLs that the HTTP API grants. etcd's API grants others.
 const TTL_MIN_MS: u64 = 1000;
+const TTL_MAX_MS: u64 = 365 * 24 * 3600 * 1000;
 
 /// `bitacora import`.
 #[derive(Debug, clap::Args)]
@@ -79,6 +80,13 @@ pub async fn import(args: ImportArgs) -> Result<Exit, CliError> {
         return Err(CliError::Usage(reason.to_owned()));
     }
     let (header, records) = read_export(&args.file)?;
+    if args.prune && records.is_empty() {
+        return Err(CliError::Other(
+            "the export has no keys, so --prune would only delete. Check its prefix and --at, or \
+             use `bitacora del --prefix`. Nothing was changed"
+                .to_owned(),
+        ));
+    }
     let mut importer = Importer {
         client: args.client.client()?,
         timeout: args.client.timeout,
@@ -292,7 +300,7 @@ impl Importer {
             if self.is_same_cluster && self.renew(id).await? {
                 self.leases.insert(id, id.to_string());
             } else {
-                missing.push((id, ttl_ms.max(TTL_MIN_MS)));
+                missing.push((id, ttl_ms.clamp(TTL_MIN_MS, TTL_MAX_MS)));
             }
         }
         if missing.is_empty() {

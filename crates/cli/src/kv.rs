@@ -230,7 +230,7 @@ pub async fn del(args: DelArgs) -> Result<Exit, CliError> {
         let (prefix, before) = (shell_quote(&prefix), receipt.index.saturating_sub(1));
         let urls = args.write.client.url_option();
         output::print_stderr(&format!(
-            "to undo: bitacora export {prefix} --at {before}{urls} | bitacora import -{urls}"
+            "to undo: bitacora export --at {before}{urls} -- {prefix} | bitacora import -{urls}"
         ));
     }
     Ok(Exit::Ok)

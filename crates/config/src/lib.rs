@@ -361,9 +361,6 @@ impl Default for TelemetryConfig {
 /// Minimum of `memory_max_bytes`.
 pub const MEMORY_MIN_BYTES: u64 = 64 << 20;
 
-/// Maximum of `body_max_bytes`.
-pub const BODY_MAX_BYTES: u64 = 64 << 20;
-
 /// Default of `listen`: port 5000, as in the legacy program, reachable from this machine only.
 pub const DEFAULT_LISTEN: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 5000);

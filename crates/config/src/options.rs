@@ -10,12 +10,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bitacora_types::{NodeName, NodeUrl};
+use bitacora_types::{BODY_MAX_BYTES, NodeName, NodeUrl};
 
 use self::OptionKind::{Number, Switch, Text};
 use super::{
-    BODY_MAX_BYTES, BackupConfig, InsecureMode, JoinAs, LimitsConfig, LogConfig, LogFormat, Peer,
-    TelemetryConfig, TimingConfig,
+    BackupConfig, InsecureMode, JoinAs, LimitsConfig, LogConfig, LogFormat, Peer, TelemetryConfig,
+    TimingConfig,
 };
 
 /// One option.

@@ -80,7 +80,7 @@ use self::transcript::{Event, Transcript};
 // request body becomes an entry that fits into a message: a batch grows most, because its
 // conditions repeat up to 32 MiB of keys. An entry that fits into a message fits into every log.
 const _: () = assert!(
-    bitacora_config::BODY_MAX_BYTES + bitacora_config::BODY_MAX_BYTES / 2 < MESSAGE_MAX_BYTES
+    bitacora_types::BODY_MAX_BYTES + bitacora_types::BODY_MAX_BYTES / 2 < MESSAGE_MAX_BYTES
 );
 const _: () = assert!(MESSAGE_MAX_BYTES <= bitacora_wal::ENTRY_MAX_BYTES);
 

@@ -22,6 +22,8 @@ pub use self::value::{KeyEntry, KeyMetadata, Value};
 pub const KEY_MAX_BYTES: usize = 4096;
 /// Maximum length of a value in bytes.
 pub const VALUE_MAX_BYTES: usize = 3 << 19;
+/// Maximum size of a request body that a node can be configured to accept.
+pub const BODY_MAX_BYTES: u64 = 64 << 20;
 /// Maximum length of a [`WriteId`] in bytes.
 pub const WRITE_ID_MAX_BYTES: usize = 128;
 /// Maximum length of a node name in bytes, as for a DNS label.

@@ -6,7 +6,7 @@ use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
-use bitacora_config::BODY_MAX_BYTES;
+use bitacora_types::BODY_MAX_BYTES;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use serde::de::{DeserializeOwned, IgnoredAny};
