@@ -62,7 +62,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 40] = [
+const REQUIRED_COUNTERS: [&str; 41] = [
     "accounts_reset",
     "changes_waited_for",
     "compactions",
