@@ -260,6 +260,7 @@ def test_delete_the_leaders_pod(installed):
 
 
 def test_rolling_restart(installed):
+    installed.wait("b doctor")
     with installed.under_writes():
         installed.values["options"] = {"BITACORA_DRAIN_TIMEOUT_MS": 9000}
         installed.sh(guide("apply && k rollout"))
@@ -344,7 +345,9 @@ def test_change_the_secret(installed):
     scrape = "curl -sSf --cacert /tmp/ca.pem --resolve bitacora:5000:$BITACORA_SERVICE_HOST"
     scrape += " https://bitacora:5000/livez"
     installed.sh(f"k exec -i writer -- sh -c 'cat >/tmp/ca.pem && {scrape}'", ca)
-    assert "secret" not in installed.sh("b doctor")
+    # The full node of an earlier test causes a warning about its history.
+    findings = installed.sh("b doctor || [ $? = 1 ]")
+    assert "can tolerate" in findings and "secret" not in findings
 
 
 def test_backup_and_restore(installed):
