@@ -14,7 +14,7 @@ use bitacora_state::command::{
 use bitacora_state::{State, snapshot};
 use bitacora_types::{ClusterId, Index, Key, Position, RaftId, Term, Value};
 use bitacora_wal::thread::{Limits, LogThread};
-use bitacora_wal::{Handle, NoopObserver, Options, CreatePolicy};
+use bitacora_wal::{CreatePolicy, Handle, NoopObserver, Options};
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 
@@ -27,9 +27,9 @@ fn put(number: u64) -> Proposal {
     let key = Key::new(format!("key-{:08}", number % KEYS)).expect("a key");
     let value = Value::new([b'v'; 256]).expect("a value");
     let command =
-        Command::Put { key, value, precondition: Precondition::None, ends: Expiry::Never };
+        Command::Put { key, value, precondition: Precondition::None, expiry: Expiry::Never };
     let origin = "node1".parse().expect("a name");
-    Proposal { wall_unix_ms: 1_700_000_000_000, origin, by: None, command }
+    Proposal { wall_unix_ms: 1_700_000_000_000, origin, principal: None, command }
 }
 
 fn at(index: u64) -> Position {
@@ -86,7 +86,7 @@ impl Log {
             cluster: ClusterId::from_bytes([1; 16]),
             node: RaftId::new(1),
             salt_seed: 1,
-            presence: CreatePolicy::CreateIfMissing,
+            create_policy: CreatePolicy::CreateIfMissing,
         };
         let opened = bitacora_wal::open(disk, clock, dir.path(), &options, Arc::new(NoopObserver));
         let opened = opened.expect("a log");
