@@ -536,6 +536,7 @@ fn limit_file_size(node: &Node, bytes: Option<u64>) {
     rustix::process::prlimit(pid, Resource::Fsize, limit).unwrap();
 }
 
+#[cfg(target_os = "linux")]
 fn wait_for_log(node: &Node, words: &str) {
     let output = || node.log_text().contains(words).then_some(());
     eventually(&format!("{} logs {words}", node.name), WAIT_TIMEOUT, output);

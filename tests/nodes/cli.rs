@@ -1,6 +1,7 @@
 //! Tests `bitacora up` and the other commands as a user runs them.
 
 use std::path::{Path, PathBuf};
+#[cfg(target_os = "linux")]
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
