@@ -417,7 +417,7 @@ def test_forgotten_changes_fail_a_watch_and_restart_a_mirror(run: Run) -> None:
         for _ in URLS:
             assert "from=6" in run(watch.open(), lambda _: alive).url
             watch.ended(gone)
-    mirror, keys = _sessions.Feed(Cluster(URLS, 10), "", restarts=True), {"old": 1}
+    mirror, keys = _sessions.Feed(Cluster(URLS, 10), "", restarts=True), {"old": "1"}
     for text in (b'{"state":[{"key":"a","value":"1"}]}\n{"ind', b'ex":9}\n'):
         for group in mirror.read(text):
             _sessions.apply(group, keys)
