@@ -24,7 +24,7 @@ from bitacora_kv import Client, Conflict, Unknown
 PAGE = (Path(__file__).parents[1] / "README.md").read_text()
 RECIPES = (Path(__file__).parents[3] / "docs" / "recipes.md").read_text()
 BLOCKS = re.findall(r"^```python\n(.*?)^```", PAGE + RECIPES, re.MULTILINE | re.DOTALL)
-QUEUE = next(block for block in BLOCKS if "def work" in block)
+QUEUE = "".join(block for block in BLOCKS if re.search("def (work|tolerate_failure)", block))
 
 
 class Over(Exception):
@@ -131,6 +131,9 @@ def test_a_worker_resumes_after_an_outage() -> None:
     with pytest.raises(Over):
         names["work"](str.upper)
     assert kv.lock.call_count == 2
+    keys.side_effect = bitacora_kv.NotAllowed("no right to read jobs/")
+    with pytest.raises(bitacora_kv.NotAllowed):
+        names["work"](str.upper)
 
 
 def test_a_service_follows_its_configuration(
