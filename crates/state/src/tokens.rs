@@ -124,8 +124,8 @@ impl Tokens {
         outcome
     }
 
-    /// Also removes the tokens that this one has replaced. Otherwise one of them would be the newest
-    /// again, and could be renewed.
+    /// Also removes the tokens that this one has replaced. Otherwise one of them would be the
+    /// newest again, and could be renewed.
     fn expire(&mut self, id: TokenId, expires_unix_ms: u64) -> TokenOutcome {
         let token = self.by_id.get(&id).filter(|token| token.expiry.unix_ms == expires_unix_ms);
         let Some(token) = token else { return TokenOutcome::NotFound };
