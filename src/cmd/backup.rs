@@ -145,7 +145,8 @@ async fn start_download(args: &BackupArgs, request: &Request) -> Result<Download
 
 /// Whether `file` exists below `dir`.
 fn is_inside(file: &Path, dir: &Path) -> bool {
-    matches!((file.canonicalize(), dir.canonicalize()), (Ok(file), Ok(dir)) if file.starts_with(&dir))
+    let (Ok(file), Ok(dir)) = (file.canonicalize(), dir.canonicalize()) else { return false };
+    file.starts_with(dir)
 }
 
 fn read_data_dir(dir: &Path) -> Result<Backup, CliError> {
