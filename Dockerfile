@@ -10,6 +10,10 @@ RUN for crate in . clients/rust crates/*; do \
     && echo 'fn main() {}' >src/main.rs
 
 FROM rust:1.95-slim-bookworm AS build
+# The build of jemalloc needs make.
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends make \
+    && rm -rf /var/lib/apt/lists/*
 WORKDIR /bitacora
 
 # Builds the dependencies first, in a layer that a change of the source does not invalidate. Cache

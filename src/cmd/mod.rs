@@ -286,14 +286,9 @@ fn execute(subcommand: CliCommand, format: OutputFormat) -> Exit {
     })
 }
 
-/// The allocator returns what other threads have freed of a thread's memory only when that thread
-/// runs or exits.
-const BLOCKING_THREAD_IDLE_MAX: std::time::Duration = std::time::Duration::from_millis(250);
-
 fn dispatch(subcommand: CliCommand) -> Result<Exit, CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .thread_keep_alive(BLOCKING_THREAD_IDLE_MAX)
         .build()
         .map_err(|error| CliError::io("cannot start the runtime", error))?;
     // Boxed: `block_on` would be compiled twice, each time with all commands.
