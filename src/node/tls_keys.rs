@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use bitacora_config::{Config, InsecureMode, SecurityConfig};
 use bitacora_os::Os;
-use bitacora_security::keyring::{KeyFiles, Keyring, KeyringError, RELOAD_INTERVAL};
+use bitacora_security::keyring::{Expiries, KeyFiles, Keyring, KeyringError, RELOAD_INTERVAL};
 use bitacora_security::secret::is_world_accessible;
 use bitacora_tasks::{OnError, Tasks};
 use bitacora_telemetry::Metrics;
+use bitacora_telemetry::metrics::CertificateOption;
 
 /// Opens the keys; `None` without a cluster secret.
 pub(super) fn open(
@@ -44,9 +45,10 @@ pub(super) fn open(
 }
 
 fn update_expiry_metric(keyring: &Keyring, metrics: &Metrics) {
-    let expires =
-        keyring.current_tls().custom_certificate().map_or(0, |own| own.expires_at().as_secs());
-    metrics.machine.certificate_expires.set(expires);
+    let Expiries { tls_cert, client_ca } = keyring.expiries();
+    let gauge = &metrics.machine.certificate_expires;
+    gauge.set(CertificateOption::TlsCert, tls_cert.unwrap_or_default().as_secs());
+    gauge.set(CertificateOption::ClientCa, client_ca.unwrap_or_default().as_secs());
 }
 
 /// Starts a task that reloads the files periodically.
@@ -54,16 +56,14 @@ pub(super) fn spawn_reloader(keyring: Keyring, tasks: &Tasks, metrics: Arc<Metri
     let (stop, reader) = (tasks.stop_token(), tasks.clone());
     let reload = async move {
         while stop.sleep(RELOAD_INTERVAL).await {
-            let reads = keyring.clone();
-            match reader.spawn_blocking("keys-read", move || reads.reload()).await {
-                Ok(Ok(true)) => {
-                    update_expiry_metric(&keyring, &metrics);
-                    tracing::info!(event = "new_keys", "this node uses its new keys");
-                }
-                Ok(Err(error)) => {
-                    tracing::error!(event = "bad_keys", %error, "this node keeps its old keys");
-                }
-                Ok(Ok(false)) | Err(_) => {}
+            let (reads, reported) = (keyring.clone(), keyring.reload_errors());
+            let has_new_keys = reader.spawn_blocking("keys-read", move || reads.reload()).await;
+            update_expiry_metric(&keyring, &metrics);
+            if has_new_keys.unwrap_or(false) {
+                tracing::info!(event = "new_keys", "this node uses its new keys");
+            }
+            for error in keyring.reload_errors().iter().filter(|it| !reported.contains(it)) {
+                tracing::error!(event = "bad_keys", error, "this node keeps its old keys");
             }
         }
         Ok::<(), Infallible>(())

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bitacora_security::crypto_provider;
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SignatureAlgorithm,
+};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVersion};
@@ -16,15 +18,31 @@ use crate::support::http::{Connection, Request, Response, connect, delete, get, 
 use crate::support::{BITACORA, WAIT_TIMEOUT, eventually, secret};
 
 const HOUR: Duration = Duration::from_hours(1);
+const YEAR: Duration = Duration::from_hours(365 * 24);
 
 struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
     fn new(name: &str) -> Self {
+        Self::root(name, SystemTime::now() + YEAR, &rcgen::PKCS_ECDSA_P256_SHA256)
+    }
+
+    fn params(name: &str, expires: SystemTime) -> CertificateParams {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Self(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
+        params.not_after = expires.into();
+        params
+    }
+
+    fn root(name: &str, expires: SystemTime, algorithm: &'static SignatureAlgorithm) -> Self {
+        let key = KeyPair::generate_for(algorithm).unwrap();
+        Self(CertifiedIssuer::self_signed(Self::params(name, expires), key).unwrap())
+    }
+
+    fn intermediate(&self, expires: SystemTime) -> Self {
+        let (params, key) = (Self::params("intermediate", expires), KeyPair::generate().unwrap());
+        Self(CertifiedIssuer::signed_by(params, key, &self.0).unwrap())
     }
 
     fn issue(&self, name: &str, expires: SystemTime) -> (rcgen::Certificate, KeyPair) {
@@ -47,7 +65,7 @@ impl Setup {
     fn start(count: usize) -> Self {
         let (authority, secret) = (Authority::new("ca"), secret::new());
         let mut setup = Self { cluster: Cluster::unstarted(count, &[]), authority, secret };
-        let (certificate, key) = setup.authority.issue("server", SystemTime::now() + HOUR);
+        let (certificate, key) = setup.authority.issue("server", SystemTime::now() + YEAR);
         let files = [
             ("--tls-cert", setup.write("server.pem", &certificate.pem())),
             ("--tls-key", setup.write("server.key", &key.serialize_pem())),
@@ -188,6 +206,76 @@ fn a_connection_ends_when_its_certificate_expires_or_its_authority_is_removed() 
     setup.write("ca.pem", &next.0.pem());
     await_end(&mut lasting);
     open(setup.tls(&TLS13, Some(next.issue("a", SystemTime::now() + HOUR))));
+}
+
+fn wait_for_finding(node: &Node, words: &str) {
+    let diagnosis = || node.send(&get("/v1/cluster/doctor")).field("findings").to_string();
+    eventually(words, WAIT_TIMEOUT, || diagnosis().contains(words).then_some(()));
+}
+
+#[test]
+fn an_authority_counts_only_while_it_is_valid_also_for_open_connections() {
+    let setup = Setup::start(1);
+    let (node, now) = (&setup.cluster.nodes[0], SystemTime::now());
+    let [expired, brief] = [("expired", now - HOUR), ("brief", now + Duration::from_secs(10))]
+        .map(|(name, expires)| Authority::root(name, expires, &rcgen::PKCS_ECDSA_P256_SHA256));
+    setup.write("ca.pem", &[&expired, &brief, &setup.authority].map(|it| it.0.pem()).concat());
+    wait_for_finding(node, "an authority in client_ca expires in 0 h");
+    let [expired, brief] =
+        [expired, brief].map(|it| setup.tls(&TLS13, Some(it.issue("a", now + HOUR))));
+    let mut connection = Connection::open_tls(node.port, &brief).unwrap();
+    connection.exchange(&get("/v1/kv")).unwrap().expect_status(200);
+    assert!(send(node, &expired, &get("/v1/kv")).is_none());
+    wait_for_line(node, "its authority in client_ca has expired");
+    eventually("it ends", WAIT_TIMEOUT, || connection.exchange(&get("/v1/kv")).err());
+    send(node, &setup.client("a"), &get("/v1/kv")).unwrap().expect_status(200);
+}
+
+#[test]
+fn the_whole_chain_is_checked_and_an_expired_one_never_replaces_a_valid_one() {
+    let setup = Setup::start(1);
+    let (node, now) = (&setup.cluster.nodes[0], SystemTime::now());
+    for (expires, finding) in [
+        (now - HOUR, "server.pem has expired"),
+        (now + HOUR * 80, "a certificate in tls_cert expires in 3 days"),
+    ] {
+        let intermediate = setup.authority.intermediate(expires);
+        let (leaf, key) = intermediate.issue("server", now + YEAR);
+        setup.write("server.key", &key.serialize_pem());
+        setup.write("server.pem", &(leaf.pem() + &intermediate.0.pem()));
+        wait_for_finding(node, finding);
+        send(node, &setup.client("a"), &get("/v1/kv")).unwrap().expect_status(200);
+    }
+}
+
+#[test]
+fn a_missing_file_is_reported_and_the_others_are_still_reloaded() {
+    let setup = Setup::start(1);
+    let node = &setup.cluster.nodes[0];
+    std::fs::remove_file(setup.cluster.path().join("server.key")).unwrap();
+    node.write_secret("no secret");
+    setup.write("ca.pem", &Authority::new("next").0.pem());
+    wait_for_line(node, "new_keys");
+    assert!(send(node, &setup.client("a"), &get("/v1/kv")).is_none());
+    wait_for_finding(node, "server.key");
+    wait_for_finding(node, "the cluster secret in");
+}
+
+#[test]
+fn p521_and_a_self_signed_certificate_are_accepted_as_by_etcd() {
+    let setup = Setup::start(1);
+    let (node, expires) = (&setup.cluster.nodes[0], SystemTime::now() + YEAR);
+    let p521 = Authority::root("p521", expires, &rcgen::PKCS_ECDSA_P521_SHA512);
+    let [listed, unlisted] = [(); 2].map(|()| {
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512).unwrap();
+        (Authority::params("self", expires).self_signed(&key).unwrap(), key)
+    });
+    setup.write("ca.pem", &(p521.0.pem() + &listed.0.pem()));
+    wait_for_line(node, "new_keys");
+    let read = |it| send(node, &setup.tls(&TLS13, Some(it)), &get("/v1/kv")).map(|it| it.status);
+    let statuses = [p521.issue("a", expires), listed, unlisted].map(read);
+    assert_eq!(statuses, [Some(200), Some(200), None]);
+    wait_for_line(node, "One with CA:TRUE must itself be in client_ca");
 }
 
 #[test]

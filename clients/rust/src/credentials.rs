@@ -54,8 +54,7 @@ impl Credentials {
         let tls_error = |error: rustls::Error| {
             Error::NotSent(format!("TLS requires a CA (set BITACORA_CA_FILE): {error}"))
         };
-        #[expect(deprecated, reason = "only because ring has no post-quantum algorithms")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(provider.clone());
         let builder = builder.with_safe_default_protocol_versions().map_err(tls_error)?;
         let builder = match &self.ca {

@@ -2,10 +2,10 @@
 
 use std::io::{self, Write};
 
+use aws_lc_rs::digest;
 use bitacora_state::StateView;
 use bitacora_types::{Index, Key, KeyEntry, LeaseId};
 use prost::Message;
-use ring::digest;
 
 use crate::bbolt::{Layout, Record, Writer, write_header};
 use crate::schema::{self, HASH_BYTES, KeyValue, Lease, Revision};

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Seek, SeekFrom};
 
+use aws_lc_rs::digest;
 use bitacora_state::State;
 use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, LeaseId, Value};
 use prost::Message;
-use ring::digest;
 
 use crate::Error;
 use crate::bbolt::Database;

@@ -65,10 +65,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PendingHandshake<S> {
         prefers_http2: bool,
     ) -> io::Result<(ServerTlsStream<S>, TlsIdentity)> {
         let (tls, is_node) = (keyring.current_tls(), self.claims_to_be_peer());
+        let now = keyring.now();
         let config = if is_node {
             tls.peer_server_config()
         } else {
-            let config = tls.api_server_config(&self.0.client_hello(), local, keyring.now());
+            let config = tls.api_server_config(&self.0.client_hello(), local, now);
             let mut config = config.map_err(io::Error::other)?;
             if !prefers_http2 {
                 config.alpn_protocols.reverse();
@@ -86,7 +87,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PendingHandshake<S> {
             let unknown = || io::Error::other("the certificate of a node has no known key");
             TlsIdentity::Node(key.ok_or_else(unknown)?)
         } else {
-            let certificate = ClientCertificate::new(chain, tls.keys_version());
+            let certificate = ClientCertificate::new(chain, (tls.keys_version(), now));
             certificate.map_or(TlsIdentity::Unknown, TlsIdentity::Client)
         };
         Ok((stream, identity))

@@ -1,4 +1,7 @@
 //! The current keys of a node. Their files are reloaded, so key rotation needs no restart.
+//!
+//! Each option is reloaded by itself: a file that cannot be used keeps only its own old content in
+//! use. Certificates that are not valid now never replace valid ones.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,7 +12,7 @@ use bitacora_os::disk::{OpenMode, read_exact_at};
 use bitacora_os::{Os, lock};
 
 use super::certificates::CertificateAuthority;
-use super::client_certificate::ClientCa;
+use super::client_ca::ClientCa;
 use super::custom_certificate::{CustomCertificate, CustomCertificateError};
 use super::secret::{KeyId, Secret, SecretError};
 use super::tls::{CustomKeys, Tls, TlsError};
@@ -30,20 +33,11 @@ pub struct KeyFiles {
     pub client_ca: Option<PathBuf>,
 }
 
-/// What is in the [`KeyFiles`].
-#[derive(Clone, PartialEq, Eq)]
-struct Contents {
-    secret: Vec<u8>,
-    custom_certificate: Option<(Vec<u8>, Vec<u8>)>,
-    client_ca: Option<Vec<u8>>,
-}
-
 /// The current keys. Clones share them.
 #[derive(Clone)]
 pub struct Keyring(Arc<Inner>);
 
 struct Inner {
-    files: KeyFiles,
     /// The names of this node for clients.
     names: Vec<String>,
     allows_plaintext: bool,
@@ -53,9 +47,27 @@ struct Inner {
 
 struct LoadedKeys {
     tls: Arc<Tls>,
-    /// The file contents at the last read, even if they were refused.
     contents: Contents,
     retired_key: Option<KeyId>,
+    /// The errors of the last reload.
+    errors: Vec<String>,
+}
+
+/// What is in use from the [`KeyFiles`].
+#[derive(Clone)]
+struct Contents {
+    secret: Loaded<Secret>,
+    certificate: Option<Loaded<CustomCertificate>>,
+    client_ca: Option<Loaded<ClientCa>>,
+}
+
+/// When the certificates of the operator expire, since 1970; `None` if the option is not set.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Expiries {
+    /// The first one of the chain in `tls_cert`.
+    pub tls_cert: Option<Duration>,
+    /// The next authority in `client_ca`; the last one if all have expired.
+    pub client_ca: Option<Duration>,
 }
 
 /// Why the keys cannot be used. The node keeps the keys that it has.
@@ -73,6 +85,8 @@ pub enum KeyringError {
          CERTIFICATE-----"
     )]
     ClientCa,
+    #[error("a certificate in {} has expired, or is not valid yet", .0.display())]
+    NotValid(PathBuf),
     #[error("the keys of this node: {0}")]
     Tls(#[from] TlsError),
 }
@@ -89,12 +103,16 @@ impl Keyring {
         allows_plaintext: bool,
         os: Os,
     ) -> Result<Self, KeyringError> {
-        let contents = read(&files, &os)?;
-        let custom =
-            CustomKeys { certificate: contents.certificate()?, client_ca: contents.client_ca()? };
-        let tls = Arc::new(Tls::new(0, contents.secret(&files)?, custom, names.clone())?);
-        let current = Mutex::new(LoadedKeys { tls, contents, retired_key: None });
-        Ok(Self(Arc::new(Inner { files, names, allows_plaintext, os, current })))
+        let KeyFiles { secret, custom_certificate, client_ca } = files;
+        let with_key = |(chain, key)| Loaded::open(&os, chain, Some(key));
+        let contents = Contents {
+            secret: Loaded::open(&os, secret, None)?,
+            certificate: custom_certificate.map(with_key).transpose()?,
+            client_ca: client_ca.map(|path| Loaded::open(&os, path, None)).transpose()?,
+        };
+        let (tls, errors) = (contents.to_tls(0, &names)?, Vec::new());
+        let current = Mutex::new(LoadedKeys { tls, contents, retired_key: None, errors });
+        Ok(Self(Arc::new(Inner { names, allows_plaintext, os, current })))
     }
 
     /// The TLS configuration for new connections.
@@ -117,51 +135,74 @@ impl Keyring {
         self.0.os.clock.wall_unix()
     }
 
-    /// Reloads the files. Returns whether there are new keys. Blocks.
-    ///
-    /// # Errors
-    /// The files cannot be used. Each content is reported once.
-    pub fn reload(&self) -> Result<bool, KeyringError> {
-        let contents = read(&self.0.files, &self.0.os)?;
-        let (previous, version) = {
-            let mut current = lock(&self.0.current);
-            let version = current.tls.keys_version().saturating_add(1);
-            (std::mem::replace(&mut current.contents, contents.clone()), version)
-        };
-        if previous == contents {
-            return Ok(false);
+    /// When the certificates that are in use expire.
+    pub fn expiries(&self) -> Expiries {
+        let tls = self.current_tls();
+        Expiries {
+            tls_cert: tls.custom_certificate().map(|it| it.validity.not_after),
+            client_ca: tls.client_ca().and_then(|it| it.expires_at(self.now())),
         }
-        // One bad file must not keep the old contents of the others in use.
-        let (old, certificate, client_ca) =
-            (self.current_tls(), contents.certificate(), contents.client_ca());
-        let custom = CustomKeys {
-            certificate: certificate
-                .as_ref()
-                .map_or(old.custom_certificate(), Option::as_ref)
-                .cloned(),
-            client_ca: client_ca.as_ref().map_or(old.client_ca(), Option::as_ref).cloned(),
-        };
-        let tls = Tls::new(version, contents.secret(&self.0.files)?, custom, self.0.names.clone())?;
+    }
+
+    /// Why files could not be used at the last reload.
+    pub fn reload_errors(&self) -> Vec<String> {
+        lock(&self.0.current).errors.clone()
+    }
+
+    /// Reloads the files. Returns whether there are new keys. Blocks.
+    pub fn reload(&self) -> bool {
+        let (mut contents, os) = (lock(&self.0.current).contents.clone(), &self.0.os);
+        let results = [
+            contents.secret.reload(os),
+            contents.certificate.as_mut().map_or(Ok(false), |it| it.reload(os)),
+            contents.client_ca.as_mut().map_or(Ok(false), |it| it.reload(os)),
+        ];
+        let has_changed = results.iter().any(|result| matches!(result, Ok(true)));
+        let installed = if has_changed { self.install(contents).map(|()| true) } else { Ok(false) };
+        let errors = results.iter().chain([&installed]).filter_map(|it| it.as_ref().err());
+        lock(&self.0.current).errors = errors.map(ToString::to_string).collect();
+        installed.unwrap_or(false)
+    }
+
+    fn install(&self, contents: Contents) -> Result<(), KeyringError> {
+        let old = self.current_tls();
+        let tls = contents.to_tls(old.keys_version().saturating_add(1), &self.0.names)?;
         let [before, after] =
-            [&*old, &tls].map(|it| it.secret().keys().first().map(CertificateAuthority::id));
+            [&old, &tls].map(|it| it.secret().keys().first().map(CertificateAuthority::id));
         let mut current = lock(&self.0.current);
         current.retired_key = before.filter(|_| before != after).or(current.retired_key);
-        current.tls = Arc::new(tls);
-        certificate.and(client_ca).map(|_| true)
+        (current.tls, current.contents) = (tls, contents);
+        Ok(())
     }
 }
 
-fn read(files: &KeyFiles, os: &Os) -> Result<Contents, KeyringError> {
-    let read = |path: &PathBuf| {
-        read_file(os, path).map_err(|source| KeyringError::Read { path: path.clone(), source })
-    };
-    let read_both =
-        |(certificates, key): &(_, _)| Ok::<_, KeyringError>((read(certificates)?, read(key)?));
-    Ok(Contents {
-        secret: read(&files.secret)?,
-        custom_certificate: files.custom_certificate.as_ref().map(read_both).transpose()?,
-        client_ca: files.client_ca.as_ref().map(read).transpose()?,
-    })
+impl Contents {
+    fn to_tls(&self, version: u64, names: &[String]) -> Result<Arc<Tls>, TlsError> {
+        let custom = CustomKeys {
+            certificate: self.certificate.as_ref().map(|it| it.value.clone()),
+            client_ca: self.client_ca.as_ref().map(|it| it.value.clone()),
+        };
+        Tls::new(version, self.secret.value.clone(), custom, names.to_vec()).map(Arc::new)
+    }
+}
+
+/// A file, and the file of its private key if it has one, as they were read.
+#[derive(PartialEq, Eq)]
+struct Source {
+    path: PathBuf,
+    pem: Vec<u8>,
+    key_path: Option<PathBuf>,
+    key_pem: Vec<u8>,
+}
+
+impl Source {
+    fn read(os: &Os, path: PathBuf, key_path: Option<PathBuf>) -> Result<Self, KeyringError> {
+        let read = |path: &PathBuf| {
+            read_file(os, path).map_err(|source| KeyringError::Read { path: path.clone(), source })
+        };
+        let (pem, key_pem) = (read(&path)?, key_path.as_ref().map(read).transpose()?);
+        Ok(Self { path, pem, key_path, key_pem: key_pem.unwrap_or_default() })
+    }
 }
 
 fn read_file(os: &Os, path: &Path) -> io::Result<Vec<u8>> {
@@ -170,20 +211,74 @@ fn read_file(os: &Os, path: &Path) -> io::Result<Vec<u8>> {
     read_exact_at(&*file, 0, length)
 }
 
-impl Contents {
-    fn secret(&self, files: &KeyFiles) -> Result<Secret, KeyringError> {
-        let secret = Secret::parse(&self.secret);
-        secret.map_err(|source| KeyringError::Secret { path: files.secret.clone(), source })
+/// The content of the files of one option.
+trait KeyMaterial: Sized {
+    fn from_source(source: &Source) -> Result<Self, KeyringError>;
+
+    /// Whether a connection can use it at this time since 1970.
+    fn is_valid(&self, now: Duration) -> bool;
+}
+
+impl KeyMaterial for Secret {
+    fn from_source(Source { path, pem, .. }: &Source) -> Result<Self, KeyringError> {
+        Self::parse(pem).map_err(|source| KeyringError::Secret { path: path.clone(), source })
     }
 
-    fn certificate(&self) -> Result<Option<CustomCertificate>, KeyringError> {
-        let files = self.custom_certificate.as_ref();
-        Ok(files.map(|(chain, key)| CustomCertificate::parse(chain, key)).transpose()?)
+    fn is_valid(&self, _: Duration) -> bool {
+        true
+    }
+}
+
+impl KeyMaterial for CustomCertificate {
+    fn from_source(source: &Source) -> Result<Self, KeyringError> {
+        Ok(Self::parse(&source.pem, &source.key_pem)?)
     }
 
-    fn client_ca(&self) -> Result<Option<ClientCa>, KeyringError> {
-        let parse = |pem| ClientCa::parse(pem).ok_or(KeyringError::ClientCa);
-        self.client_ca.as_deref().map(parse).transpose()
+    fn is_valid(&self, now: Duration) -> bool {
+        self.validity.contains(now)
+    }
+}
+
+impl KeyMaterial for ClientCa {
+    fn from_source(source: &Source) -> Result<Self, KeyringError> {
+        Self::parse(&source.pem).ok_or(KeyringError::ClientCa)
+    }
+
+    fn is_valid(&self, now: Duration) -> bool {
+        self.validities().any(|validity| validity.contains(now))
+    }
+}
+
+/// What is in use of one option.
+struct Loaded<T> {
+    source: Arc<Source>,
+    value: Arc<T>,
+}
+
+impl<T> Clone for Loaded<T> {
+    fn clone(&self) -> Self {
+        Self { source: self.source.clone(), value: self.value.clone() }
+    }
+}
+
+impl<T: KeyMaterial> Loaded<T> {
+    fn open(os: &Os, path: PathBuf, key_path: Option<PathBuf>) -> Result<Self, KeyringError> {
+        let source = Source::read(os, path, key_path)?;
+        Ok(Self { value: T::from_source(&source)?.into(), source: source.into() })
+    }
+
+    /// Returns whether the content has changed. After an error, it has not.
+    fn reload(&mut self, os: &Os) -> Result<bool, KeyringError> {
+        let source = Source::read(os, self.source.path.clone(), self.source.key_path.clone())?;
+        if source == *self.source {
+            return Ok(false);
+        }
+        let (value, now) = (T::from_source(&source)?, os.clock.wall_unix());
+        if self.value.is_valid(now) && !value.is_valid(now) {
+            return Err(KeyringError::NotValid(source.path));
+        }
+        *self = Self { source: source.into(), value: value.into() };
+        Ok(true)
     }
 }
 
@@ -207,14 +302,14 @@ mod tests {
         let keyring = keyring(dir.path());
         let first = |keyring: &Keyring| keyring.current_tls().secret().keys()[0].id();
         let id = first(&keyring);
-        assert!(!keyring.reload().unwrap());
+        assert!(!keyring.reload());
         write(&format!("{new}{old}"));
-        assert!(keyring.reload().unwrap());
+        assert!(keyring.reload());
         assert!(first(&keyring) != id && keyring.current_tls().trusts(id));
         write("a word");
-        assert!(keyring.reload().is_err());
-        assert!(!keyring.reload().unwrap(), "each content is reported once");
+        assert!(!keyring.reload() && keyring.reload_errors().len() == 1);
         write(&new);
-        assert!(keyring.reload().unwrap() && !keyring.current_tls().trusts(id));
+        assert!(keyring.reload() && !keyring.current_tls().trusts(id));
+        assert!(keyring.reload_errors().is_empty());
     }
 }

@@ -13,6 +13,7 @@
 
 pub mod accept;
 pub mod certificates;
+mod client_ca;
 pub mod client_certificate;
 pub mod connect;
 pub mod custom_certificate;
@@ -20,6 +21,7 @@ pub mod keyring;
 pub mod secret;
 pub mod tls;
 pub mod token;
+mod x509;
 
 use std::sync::{Arc, LazyLock};
 
@@ -27,9 +29,8 @@ use rustls::crypto::CryptoProvider;
 
 /// The crypto provider for all connections.
 pub fn crypto_provider() -> Arc<CryptoProvider> {
-    #[expect(deprecated, reason = "only because ring has no post-quantum algorithms")]
     static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-        LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
+        LazyLock::new(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
     PROVIDER.clone()
 }
 

@@ -7,8 +7,8 @@
 use std::fmt;
 use std::path::Path;
 
+use aws_lc_rs::{digest, hkdf};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData};
-use ring::{digest, hkdf};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::pki_types::pem::PemObject;
 

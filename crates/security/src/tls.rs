@@ -23,7 +23,7 @@ use rustls::{
 };
 
 use super::certificates::{CertificateAuthority, NODE_NAME};
-use super::client_certificate::ClientCa;
+use super::client_ca::ClientCa;
 use super::crypto_provider;
 use super::custom_certificate::CustomCertificate;
 use super::secret::{KeyId, Secret};
@@ -42,7 +42,7 @@ const LEAVES_MAX: usize = 64;
 pub struct Tls {
     /// Increases when the keys change.
     pub(super) keys_version: u64,
-    secret: Secret,
+    secret: Arc<Secret>,
     custom: CustomKeys,
     /// The subjects of the cluster's authorities.
     authorities: Vec<DistinguishedName>,
@@ -59,8 +59,8 @@ pub struct Tls {
 /// What the operator provides for connections of clients.
 #[derive(Clone, Default)]
 pub(super) struct CustomKeys {
-    pub(super) certificate: Option<CustomCertificate>,
-    pub(super) client_ca: Option<ClientCa>,
+    pub(super) certificate: Option<Arc<CustomCertificate>>,
+    pub(super) client_ca: Option<Arc<ClientCa>>,
 }
 
 /// A certificate for clients, and when it was issued.
@@ -83,7 +83,7 @@ impl Tls {
     /// this node, as far as it knows them.
     pub(super) fn new(
         version: u64,
-        secret: Secret,
+        secret: Arc<Secret>,
         custom: CustomKeys,
         names: Vec<String>,
     ) -> Result<Self, TlsError> {
@@ -112,8 +112,8 @@ impl Tls {
         peer_server_config.alpn_protocols = vec![ALPN_PEER.to_vec()];
         // A resumed session would present no certificate.
         peer_server_config.send_tls13_tickets = 0;
-        let client_ca =
-            custom.client_ca.clone().map_or_else(|| Arc::new(NoClientAuth) as _, |it| it.0);
+        let client_ca: Arc<dyn ClientCertVerifier> =
+            custom.client_ca.clone().map_or_else(|| Arc::new(NoClientAuth) as _, |it| it as _);
         // All of rustls' cipher suites for TLS 1.2 have forward secrecy and AEAD.
         let mut api_server_config = build()
             .with_protocol_versions(&[&TLS13, &TLS12])?
@@ -151,12 +151,12 @@ impl Tls {
     }
 
     /// The operator-provided certificate for clients, if any.
-    pub fn custom_certificate(&self) -> Option<&CustomCertificate> {
-        self.custom.certificate.as_ref()
+    pub(super) fn custom_certificate(&self) -> Option<&CustomCertificate> {
+        self.custom.certificate.as_deref()
     }
 
     pub(super) fn client_ca(&self) -> Option<&ClientCa> {
-        self.custom.client_ca.as_ref()
+        self.custom.client_ca.as_deref()
     }
 
     /// For connections to other nodes.

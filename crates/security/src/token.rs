@@ -9,8 +9,8 @@
 
 use std::fmt::{self, Write};
 
-use ring::digest;
-use ring::rand::{SecureRandom, SystemRandom};
+use aws_lc_rs::digest;
+use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 
 /// The prefix of every token.
 const PREFIX: &str = "bita_";

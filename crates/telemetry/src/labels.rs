@@ -67,6 +67,8 @@ label! { /// A group of files of a node.
 "component" StorageComponent {
     Log = "log", Snapshots = "snapshots", Quarantine = "quarantine",
 } }
+label! { /// An option that names a file with certificates.
+"option" CertificateOption { TlsCert = "tls_cert", ClientCa = "client_ca", } }
 label! { /// The level of a diagnostic event.
 "level" EventLevel { Error = "error", Warn = "warn", Info = "info", } }
 label! { /// The response of a follower to entries, as the leader sees it.

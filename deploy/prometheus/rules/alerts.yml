@@ -477,8 +477,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.instance }}: the client-facing certificate expires in {{ $value | humanizeDuration }}."
-          description: "After that, clients refuse to connect to this node. Other nodes are not affected. First replace the certificate: the node needs no restart."
+          summary: "Node {{ $labels.instance }}: a certificate in {{ $labels.option }} expires in {{ $value | humanizeDuration }}."
+          description: "After that, its clients cannot connect to this node. Other nodes are not affected. First replace the certificate: the node needs no restart."
           runbook: docs/runbooks/BitacoraCertificateExpires.md
 
       - alert: BitacoraTokenExpires

@@ -5,7 +5,7 @@ use std::fmt;
 use bitacora_consensus::members::DATA_CORRUPT_MESSAGE;
 
 use super::Severity::Warning;
-use super::{DiagnosisInput, Finding, MemberReport, Report, Severity, SnapshotProgress};
+use super::{DiagnosisInput, Finding, MemberReport, Report, Severity, SnapshotProgress, security};
 
 /// While a node is starting, its `waiting_for` begins with this word.
 const STARTING: &str = "starting";
@@ -44,6 +44,8 @@ const MEMBER_CHECKS: &[fn(&MemberReport, &Report) -> CheckResult] = &[
     short_history,
     cpu_starved,
     clock_skew,
+    security::expiring_certificates,
+    security::failed_reload,
 ];
 
 /// All findings about a member.

@@ -1,10 +1,13 @@
 //! Finds nodes that accept unauthenticated clients, nodes that do not have the same cluster secret,
-//! and tokens that expire soon.
+//! files that cannot be reloaded, and tokens and certificates that expire soon.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{DiagnosisInput, Finding, MemberReport, Severity};
+use super::{DiagnosisInput, Finding, MemberReport, Report, Severity};
+
+/// A certificate is reported this long before it expires, as by `BitacoraCertificateExpires`.
+const CERTIFICATE_WARNING_MS: u64 = 14 * 24 * 3_600_000;
 
 /// The access control settings of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -20,6 +23,12 @@ pub struct Security {
     pub retired_key: Option<String>,
     /// The first of the tokens that expire soon, the most urgent first.
     pub expiring_tokens: Vec<ExpiringToken>,
+    /// When the first certificate of the chain in `tls_cert` expires.
+    pub tls_cert_expires_unix_ms: Option<u64>,
+    /// When the next authority in `client_ca` expires; the last one if all have expired.
+    pub client_ca_expires_unix_ms: Option<u64>,
+    /// Why files with keys or certificates cannot be reloaded.
+    pub reload_errors: Vec<String>,
 }
 
 /// A token that expires soon.
@@ -90,10 +99,7 @@ pub(super) fn expiring_tokens(input: &DiagnosisInput<'_>) -> Option<Finding> {
     let newest = reports.max_by_key(|report| report.applied_index)?;
     let tokens = &newest.security.as_ref()?.expiring_tokens;
     let name = &tokens.first()?.name;
-    let describe = |token: &ExpiringToken| match token.left_ms / 3_600_000 {
-        hours @ ..48 => format!("{} in {hours} h", token.name),
-        hours => format!("{} in {} days", token.name, hours / 24),
-    };
+    let describe = |it: &ExpiringToken| format!("{} in {}", it.name, hours_or_days(it.left_ms));
     let tokens: Vec<_> = tokens.iter().map(describe).collect();
     Some(Severity::Warning.finding(
         "token_expires",
@@ -103,6 +109,44 @@ pub(super) fn expiring_tokens(input: &DiagnosisInput<'_>) -> Option<Finding> {
              `bitacora token rotate {name}`, or revoke it if no client uses it"
         ),
     ))
+}
+
+fn hours_or_days(ms: u64) -> String {
+    match ms / 3_600_000 {
+        hours @ ..48 => format!("{hours} h"),
+        hours => format!("{} days", hours / 24),
+    }
+}
+
+/// Certificates of a node expire soon, or have expired.
+pub(super) fn expiring_certificates(_: &MemberReport, report: &Report) -> Option<Finding> {
+    let (security, now_ms) = (report.security.as_ref()?, report.clock_unix_ms?);
+    let describe = |(name, at_ms): (&str, Option<u64>)| match at_ms?.checked_sub(now_ms) {
+        None => Some(format!("{name} has expired")),
+        Some(CERTIFICATE_WARNING_MS..) => None,
+        Some(left_ms) => Some(format!("{name} expires in {}", hours_or_days(left_ms))),
+    };
+    let expiries = [
+        ("a certificate in tls_cert", security.tls_cert_expires_unix_ms),
+        ("an authority in client_ca", security.client_ca_expires_unix_ms),
+    ];
+    let found: Vec<_> = expiries.into_iter().filter_map(describe).collect();
+    let next = "clients cannot connect after the expiry. Renew the certificate, or remove an \
+                authority that no client uses; the node reloads the file within 2 seconds";
+    (!found.is_empty())
+        .then(|| Severity::Warning.finding("certificate_expires", found.join("; "), next))
+}
+
+/// A node cannot use the current content of a file.
+pub(super) fn failed_reload(_: &MemberReport, report: &Report) -> Option<Finding> {
+    let errors = &report.security.as_ref()?.reload_errors;
+    (!errors.is_empty()).then(|| {
+        Severity::Warning.finding(
+            "reload_failed",
+            format!("the node still uses the old content of a file: {}", errors.join("; ")),
+            "correct the file before the node restarts; the node reloads it within 2 seconds",
+        )
+    })
 }
 
 /// Not all nodes have the same secret. Names the next step of the rotation.
@@ -187,7 +231,6 @@ mod tests {
 
     use super::*;
     use crate::store::Member;
-    use crate::store::doctor::Report;
 
     fn run_check(
         find: fn(&DiagnosisInput<'_>) -> Option<Finding>,

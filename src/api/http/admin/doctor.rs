@@ -9,7 +9,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, Method, request::Parts};
 use axum::response::{IntoResponse, Response};
 use bitacora_peer::{HttpRequest, HttpResponse};
-use bitacora_security::keyring::Keyring;
+use bitacora_security::keyring::{Expiries, Keyring};
 use bitacora_types::{Index, NodeName, NodeUrl, RaftId, whole_ms};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -144,7 +144,12 @@ fn security(app: &App) -> Security {
         name: token.name.to_string(),
         left_ms: token.expiry.unix_ms.saturating_sub(now_ms),
     };
+    let Expiries { tls_cert, client_ca } =
+        app.auth.keyring().map(Keyring::expiries).unwrap_or_default();
     Security {
+        tls_cert_expires_unix_ms: tls_cert.map(whole_ms),
+        client_ca_expires_unix_ms: client_ca.map(whole_ms),
+        reload_errors: app.auth.keyring().map(Keyring::reload_errors).unwrap_or_default(),
         insecure: app.config.security.insecure.as_str().to_owned(),
         keys: keys.iter().map(|key| key.id().to_string()).collect(),
         retired_key: app.auth.keyring().and_then(Keyring::retired_key).map(|it| it.to_string()),

@@ -1,0 +1,63 @@
+//! What a node reads itself from certificates of others: names and validity (RFC 5280).
+
+use std::time::Duration;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use x509_parser::prelude::{ASN1Time, X509Certificate, parse_x509_certificate};
+
+/// What rustls accepts, for messages about a certificate that it does not accept.
+pub(super) const SUPPORTED: &str = "certificates must be X.509 version 3, with keys for RSA (2048 \
+                                    to 8192 bits), P-256, P-384, P-521 or Ed25519, and not signed \
+                                    with SHA-1";
+
+/// When a certificate is valid, as times since 1970. Both ends are included.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Validity {
+    pub(super) not_before: Duration,
+    pub(super) not_after: Duration,
+}
+
+impl Validity {
+    /// `None` if the certificate cannot be parsed.
+    pub(super) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
+        let validity = parse(certificate)?.tbs_certificate.validity;
+        let time = |at: ASN1Time| Duration::from_secs(at.timestamp().try_into().unwrap_or(0));
+        Some(Self { not_before: time(validity.not_before), not_after: time(validity.not_after) })
+    }
+
+    /// When both certificates are valid.
+    pub(super) fn intersect(self, other: Self) -> Self {
+        Self {
+            not_before: self.not_before.max(other.not_before),
+            not_after: self.not_after.min(other.not_after),
+        }
+    }
+
+    pub(super) fn contains(self, now: Duration) -> bool {
+        (self.not_before.as_secs()..=self.not_after.as_secs()).contains(&now.as_secs())
+    }
+}
+
+/// The certificates of a PEM file. `None` if one cannot be parsed.
+pub(super) fn parse_pem(pem: &[u8]) -> Option<Vec<(CertificateDer<'static>, Validity)>> {
+    let with_validity = |der| Validity::of(&der).map(|validity| (der, validity));
+    CertificateDer::pem_slice_iter(pem).map(|der| with_validity(der.ok()?)).collect()
+}
+
+/// The common name of the subject; the last one if it has several, as in etcd.
+pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
+    Some(parse(certificate)?.subject().iter_common_name().last()?.as_slice().to_vec())
+}
+
+/// False if the certificate is limited to other purposes (RFC 5280, section 4.2.1.12).
+pub(super) fn allows_client_auth(certificate: &CertificateDer<'_>) -> bool {
+    parse(certificate).is_some_and(|parsed| {
+        let usage = parsed.extended_key_usage();
+        usage.is_ok_and(|usage| usage.is_none_or(|it| it.value.any || it.value.client_auth))
+    })
+}
+
+fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+    parse_x509_certificate(certificate).ok().map(|(_, parsed)| parsed)
+}
