@@ -584,7 +584,9 @@ fn model_txn(
                 let before: i64 =
                     text.trim_ascii().parse().map_err(|_| TxnError::NotANumber(key.clone()))?;
                 let sum = before.checked_add(*amount).ok_or(TxnError::Overflow(key.clone()))?;
-                model.set(index, key, &value(&sum.to_string()), lease);
+                let content_type = found.map_or("", |found| found.value().content_type());
+                let stored = Value::with_content_type(sum.to_string(), content_type).unwrap();
+                model.set(index, key, &stored, lease);
                 TxnOpResult::Added { value: sum }
             }
             TxnOp::Delete { keys } => {
