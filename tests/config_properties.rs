@@ -82,7 +82,7 @@ fn numeric_options(config: &Config) -> [(&'static str, u128); 18] {
         ("segment_size_bytes", log.segment_size_bytes.into()),
         ("snapshot_entries", log.snapshot_entries.into()),
         ("snapshot_log_bytes", log.snapshot_log_bytes.into()),
-        ("log_keep_entries", log.keep_entries.into()),
+        ("log_keep_bytes", log.keep_bytes.into()),
         ("history_max_age_ms", log.history_max_age.as_millis()),
         ("disk_reserve_bytes", log.disk_reserve_bytes.into()),
         ("body_max_bytes", limits.body_max_bytes.into()),

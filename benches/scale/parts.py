@@ -351,7 +351,7 @@ class Snapshots(Part):
                     segment_size_bytes=self.log_bytes,
                     snapshot_log_bytes=log_bytes,
                     snapshot_entries=self.never,
-                    log_keep_entries=1000,
+                    log_keep_bytes=300_000,
                 )
 
     def measure(self, nodes, number, column):
@@ -393,7 +393,7 @@ class State(Part):
         # The default depends on the memory of the machine.
         limit = 8 * self.options.state_mib * MIB
         self.on_new_nodes(
-            self.measure, log_keep_entries=0, memory_max_bytes=limit, **self.timers_ms
+            self.measure, log_keep_bytes=0, memory_max_bytes=limit, **self.timers_ms
         )
 
     def measure(self, nodes):

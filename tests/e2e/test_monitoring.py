@@ -53,7 +53,7 @@ SETTINGS = {
     "BITACORA_BODY_MAX_BYTES": "262144",
     "BITACORA_SEGMENT_SIZE_BYTES": "1048576",
     "BITACORA_SNAPSHOT_ENTRIES": "2000",
-    "BITACORA_LOG_KEEP_ENTRIES": "500",
+    "BITACORA_LOG_KEEP_BYTES": "100000",
     "BITACORA_MEMORY_MAX_BYTES": "268435456",
     # Without fault injection, its two annotations on the dashboards would have no data.
     "BITACORA_ENABLE_FAULTS": "true",

@@ -323,7 +323,7 @@ fn the_log_has_every_entry_in_order_in_pages_and_tails() {
 
 #[test]
 fn a_log_tail_resumes_on_another_node_without_gaps_or_duplicates() {
-    let mut cluster = Cluster::start(3, &["--log-keep-entries", "1000000"]);
+    let mut cluster = Cluster::start(3, &["--log-keep-bytes", "1000000000"]);
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
     let load = WriteLoad::start("tail", &ports, 8);
     let mut seen: Vec<Json> = Vec::new();
@@ -362,12 +362,12 @@ fn a_log_tail_resumes_on_another_node_without_gaps_or_duplicates() {
     assert!(whole[..seen.len()] == seen[..], "the tail is not the log");
 }
 
-/// Flags for short logs: a snapshot every 50 entries, with 10 entries kept.
+/// Flags for short logs: a snapshot every 50 entries, with about 10 entries kept.
 const SHORT_LOG_FLAGS: [&str; 8] = [
     "--snapshot-entries",
     "50",
-    "--log-keep-entries",
-    "10",
+    "--log-keep-bytes",
+    "2000",
     "--segment-size-bytes",
     "262144",
     "--body-max-bytes",
@@ -387,12 +387,19 @@ fn first_retained_index(node: &Node) -> Option<u64> {
 }
 
 #[test]
-fn the_configured_number_of_entries_is_retained() {
-    let flags = ["--snapshot-entries", "50", "--log-keep-entries", "200"];
+fn the_configured_number_of_bytes_is_retained() {
+    let flags = [
+        "--snapshot-entries",
+        "50",
+        "--log-keep-bytes",
+        "2100000",
+        "--segment-size-bytes",
+        "1048576",
+    ];
     let cluster = Cluster::start(1, &flags);
     let node = &cluster.nodes[0];
     let write = |number: u64| {
-        let response = node.send(&put("/v1/kv/k", number.to_string())).expect_status(200);
+        let response = node.send(&put("/v1/kv/k", format!("{number:10000}"))).expect_status(200);
         response.field("index").as_u64().unwrap()
     };
     let last = (0..600).map(write).max().unwrap();
@@ -408,7 +415,7 @@ fn the_configured_number_of_entries_is_retained() {
 
 #[test]
 fn a_fully_trimmed_log_is_empty_and_reports_its_next_index() {
-    let flags = ["--snapshot-entries", "50", "--log-keep-entries", "0"];
+    let flags = ["--snapshot-entries", "50", "--log-keep-bytes", "0"];
     let cluster = Cluster::start(1, &flags);
     let node = &cluster.nodes[0];
     let at = |name| node.metric(name, "") as u64;
@@ -656,7 +663,7 @@ fn a_leader_that_must_replicate_a_corrupt_entry_exits_and_the_cluster_continues(
 #[test]
 fn a_leader_rebuilds_a_corrupt_snapshot_for_a_new_node() {
     let flags =
-        [&["--snapshot-entries", "100", "--log-keep-entries", "0"], &SLOW_ELECTIONS[..]].concat();
+        [&["--snapshot-entries", "100", "--log-keep-bytes", "0"], &SLOW_ELECTIONS[..]].concat();
     let mut cluster = Cluster::start(3, &flags);
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
     let marker = "a value that can be found again on disk";

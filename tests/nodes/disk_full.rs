@@ -319,7 +319,7 @@ fn a_node_low_on_space_trims_its_log_and_accepts_writes_again() {
     // Nodes keep entries for slow followers until space is low. Then the nodes free space without
     // an operator.
     let fixture =
-        Fixture::start(&["--log-keep-entries", "1000000", "--snapshot-log-bytes", "1073741824"]);
+        Fixture::start(&["--log-keep-bytes", "1000000000", "--snapshot-log-bytes", "1073741824"]);
     let load = Load::start(&fixture.ports(), 200);
     // Write one key again and again: the log grows, the state does not.
     let (stop, port) = (AtomicBool::new(false), fixture.cluster.nodes[0].port);

@@ -16,7 +16,7 @@ const CLIENTS: usize = 64;
 /// The number of writes that must be acknowledged between two faults.
 const WRITES_BETWEEN_FAULTS: u64 = 500;
 /// Keeps the whole log, because the test reads all of it at the end.
-const KEEP_ALL: [&str; 2] = ["--log-keep-entries", "1000000000"];
+const KEEP_ALL: [&str; 2] = ["--log-keep-bytes", "1000000000"];
 
 fn start() -> Cluster {
     Cluster::start(3, &[&KEEP_ALL[..], &FAST_ELECTIONS].concat())

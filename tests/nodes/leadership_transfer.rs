@@ -17,7 +17,7 @@ use support::{WAIT_TIMEOUT, count_from_environment, eventually, median};
 
 const CLIENTS: usize = 64;
 const WRITES_BETWEEN_FAULTS: u64 = 500;
-const KEEP_ALL: [&str; 2] = ["--log-keep-entries", "1000000000"];
+const KEEP_ALL: [&str; 2] = ["--log-keep-bytes", "1000000000"];
 /// Timeouts of several seconds: a faster change of leadership did not wait for them.
 const LONG_TIMEOUTS: [&str; 4] =
     ["--election-timeout-min-ms", "4000", "--election-timeout-max-ms", "8000"];

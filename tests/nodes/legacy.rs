@@ -384,7 +384,7 @@ fn a_journal_that_cannot_be_written_is_completed_later_and_no_two_nodes_share_on
 fn the_journal_records_the_range_that_a_snapshot_skipped_jo1() {
     let mut cluster = legacy_cluster(&[
         ("BITACORA_SNAPSHOT_ENTRIES", "100"),
-        ("BITACORA_LOG_KEEP_ENTRIES", "0"),
+        ("BITACORA_LOG_KEEP_BYTES", "0"),
         ("BITACORA_MEMORY_MAX_BYTES", "67108864"),
     ]);
     start_in_order([0, 1, 2], &mut cluster);

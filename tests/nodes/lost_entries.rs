@@ -268,7 +268,7 @@ fn a_node_with_a_corrupt_log_rejoins() {
 #[test]
 #[ignore = "slow: run .ci/night slow"]
 fn a_node_with_a_missing_or_corrupt_log_or_snapshot_rejoins() {
-    let flags = ["--snapshot-entries", "20", "--log-keep-entries", "0"];
+    let flags = ["--snapshot-entries", "20", "--log-keep-bytes", "0"];
     let small = ["--segment-size-bytes", "65536"];
     let mut cluster = Cluster::start(3, &[&flags[..], &small[..]].concat());
     let victim = cluster.followers()[0];

@@ -22,7 +22,7 @@ const CLIENTS: usize = 32;
 /// The number of writes that must be acknowledged between two steps.
 const WRITES_BETWEEN_STEPS: u64 = 300;
 /// Keeps the whole log, because the test reads all of it at the end.
-const KEEP_ALL: [&str; 2] = ["--log-keep-entries", "1000000000"];
+const KEEP_ALL: [&str; 2] = ["--log-keep-bytes", "1000000000"];
 /// The exit code of `serve` on a node that was removed.
 const EXIT_REMOVED: i32 = 76;
 

@@ -30,7 +30,7 @@ const PARTITION_DURATION: Duration = Duration::from_secs(6);
 /// The time limit for writes to continue, and for full recovery after the end of a fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Keeps the whole log, because the test reads all of it at the end.
-const KEEP_ALL: [&str; 2] = ["--log-keep-entries", "1000000000"];
+const KEEP_ALL: [&str; 2] = ["--log-keep-bytes", "1000000000"];
 /// Timers for cuts that must not cause an election. A short pause of the machine does not cause one
 /// either, and a cut still lasts longer than a follower ever waits (4 s).
 const STABLE_TIMEOUTS: [&str; 4] =

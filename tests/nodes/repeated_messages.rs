@@ -70,7 +70,7 @@ impl FakeFollower {
 #[ignore = "slow: run .ci/night slow"]
 fn the_leader_backs_off_whatever_the_follower_responds() {
     // The log begins with a snapshot: a follower without entries must get the snapshot.
-    let flags = ["--snapshot-entries", "50", "--log-keep-entries", "0"];
+    let flags = ["--snapshot-entries", "50", "--log-keep-bytes", "0"];
     let flags = [&flags[..], &["--segment-size-bytes", "4194304"]].concat();
     let mut cluster = Cluster::start(3, &flags);
     for number in 0..200 {

@@ -14,7 +14,7 @@ fn with_id(request: Request, id: &str) -> Request {
 
 #[test]
 fn a_retried_write_is_applied_once_and_every_node_returns_the_original_response() {
-    let mut cluster = Cluster::start(3, &["--snapshot-entries", "5", "--log-keep-entries", "0"]);
+    let mut cluster = Cluster::start(3, &["--snapshot-entries", "5", "--log-keep-bytes", "0"]);
     let add = || with_id(post("/v1/kv/count?op=add", "5"), "pay-1");
     let create = || with_id(put("/v1/kv/a", "1").header("If-None-Match", "*"), "create-1");
     let leader = cluster.leader();

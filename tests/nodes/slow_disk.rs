@@ -418,7 +418,7 @@ fn decoding_a_snapshot_may_take_longer_than_the_rpc_timeout() {
     // A response may take four times the upper election timeout, 2.4 s. On a busy machine, such
     // short timers would lead to elections. So only the first node votes, and the others follow it.
     let mut nodes = start_three_with(dir.path(), &ports, [400, 600], |config| {
-        (config.log.snapshot_entries, config.log.keep_entries) = (20, 0);
+        (config.log.snapshot_entries, config.log.keep_bytes) = (20, 0);
         let Bootstrap::Static { members, .. } = &mut config.node.bootstrap else { unreachable!() };
         members.truncate(1);
         let voter = members[0].clone();

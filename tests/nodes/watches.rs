@@ -98,7 +98,7 @@ fn an_idle_watch_sends_bookmarks() {
 
 #[test]
 fn historical_reads_work_on_every_node_after_a_snapshot_and_restart() {
-    let mut cluster = Cluster::start(3, &["--snapshot-entries", "5", "--log-keep-entries", "0"]);
+    let mut cluster = Cluster::start(3, &["--snapshot-entries", "5", "--log-keep-bytes", "0"]);
     let node = |cluster: &Cluster, request| cluster.nodes[0].send(&request).expect_status(200);
     let first = node(&cluster, put("/v1/kv/a", "1")).field("index").as_u64().unwrap();
     for value in 2..20 {

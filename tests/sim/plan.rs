@@ -22,7 +22,7 @@ pub struct Plan {
     pub election: Duration,
     pub segment_bytes: u64,
     pub snapshot_entries: u64,
-    pub keep_entries: u64,
+    pub keep_bytes: u64,
     pub cache_bytes: u64,
     pub network: NetworkConditions,
     /// Minimum and maximum time to write a batch to disk, in microseconds.
@@ -199,7 +199,7 @@ impl Plan {
             election: ms(heartbeat * random.random_range(5..10)),
             segment_bytes: [8, 16, 64][random.random_range(0..3)] * 1024,
             snapshot_entries,
-            keep_entries: [0, 20, snapshot_entries][random.random_range(0..3)],
+            keep_bytes: [0, 20, snapshot_entries][random.random_range(0..3)] * 200,
             cache_bytes: [1_000, 100_000][random.random_range(0..2)],
             network,
             disk_latency_us: [(50, 500), (200, 3_000), (1_000, 20_000)][random.random_range(0..3)],
@@ -267,7 +267,7 @@ impl Plan {
         config.timing.election_timeout_max = self.election * 2;
         config.log.segment_size_bytes = self.segment_bytes;
         config.log.snapshot_entries = self.snapshot_entries;
-        config.log.keep_entries = self.keep_entries;
+        config.log.keep_bytes = self.keep_bytes;
         config.log.cache_bytes = self.cache_bytes;
         config.log.changes_max_bytes = self.changes_max_bytes;
         config.log.disk_reserve_bytes = self.segment_bytes * 2;

@@ -196,8 +196,8 @@ pub struct LogConfig {
     pub cache_bytes: u64,
     pub snapshot_entries: u64,
     pub snapshot_log_bytes: u64,
-    /// `log_keep_entries`.
-    pub keep_entries: u64,
+    /// `log_keep_bytes`.
+    pub keep_bytes: u64,
     pub disk_reserve_bytes: u64,
     /// The state and the history together, a part of `memory_max_bytes`.
     pub changes_max_bytes: u64,
@@ -319,7 +319,7 @@ impl Default for LogConfig {
             cache_bytes: 16 << 20,
             snapshot_entries: 100_000,
             snapshot_log_bytes: 256 << 20,
-            keep_entries: 100_000,
+            keep_bytes: 64 << 20,
             disk_reserve_bytes: 64 << 20,
             changes_max_bytes: 1280 << 20,
             history_max_age: Duration::from_hours(7 * 24),

@@ -207,9 +207,9 @@ pub const OPTIONS: &[OptionSpec] = &[
     row("snapshot_log_bytes", "268435456", "bytes",
         Number(1, u64::MAX, |draft, n| draft.log.snapshot_log_bytes = n),
         "Also take a snapshot after this many bytes of log since the last one."),
-    row("log_keep_entries", "100000", "entries",
-        Number(0, u64::MAX, |draft, n| draft.log.keep_entries = n),
-        "Number of entries to retain before the last snapshot, for readers of the log and for slow \
+    row("log_keep_bytes", "67108864", "bytes",
+        Number(0, u64::MAX, |draft, n| draft.log.keep_bytes = n),
+        "Bytes of log to retain before the last snapshot, for readers of the log and for slow \
          followers. A follower that needs older entries receives the snapshot instead."),
     row("disk_reserve_bytes", "67108864", "bytes",
         Number(0, u64::MAX, |draft, n| draft.log.disk_reserve_bytes = n),

@@ -136,7 +136,7 @@ fn read_all(
         report.has_vote = scanner.content.vote.is_some();
         report.has_committed = scanner.content.committed.is_some();
         let scan = stepped?;
-        map.push_segment(Segment::new(*id, loaded.file.clone()));
+        map.push_segment(Segment::new(*id, loaded.file.clone(), loaded.header.size));
         scanner.changes.drain(..).for_each(|change| map.apply(change));
         report.segments.push(SegmentReport {
             id: scan.id,

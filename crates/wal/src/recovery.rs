@@ -151,7 +151,7 @@ fn create_log(
     let spares = SparePool::new(disk.clone(), dir, size, &[]);
     let (file, crc) = spares.install(&temporary, &header)?;
     let mut map = OffsetIndex::default();
-    map.push_segment(Segment::new(1, file.clone()));
+    map.push_segment(Segment::new(1, file.clone(), size));
     let recovered = RecoveryReport { created: true, segments: 1, ..RecoveryReport::default() };
     let active = ActiveSegment::new(file, &header, crc);
     Ok(InitialState { active, content: LogState::default(), map, recovered })
@@ -174,7 +174,7 @@ fn recover(
         let buffer = before.take().map(|(unneeded, _)| unneeded.bytes).unwrap_or_default();
         let loaded = LoadedSegment::read(disk, dir, *id, OpenMode::Write, buffer)?;
         let scan = scanner.scan_segment(&loaded, is_last)?;
-        map.push_segment(Segment::new(*id, loaded.file.clone()));
+        map.push_segment(Segment::new(*id, loaded.file.clone(), loaded.header.size));
         scanner.changes.drain(..).for_each(|change: OffsetChange| map.apply(change));
         before = newest.replace((loaded, scan));
     }

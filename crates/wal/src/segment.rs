@@ -353,13 +353,14 @@ impl SparePool {
 pub(crate) struct Segment {
     pub(crate) id: u64,
     pub(crate) file: Arc<dyn DiskFile>,
+    size_bytes: u64,
     first: Index,
     offsets: Vec<u32>,
 }
 
 impl Segment {
-    pub(crate) fn new(id: u64, file: Arc<dyn DiskFile>) -> Self {
-        Self { id, file, first: Index::default(), offsets: Vec::new() }
+    pub(crate) fn new(id: u64, file: Arc<dyn DiskFile>, size_bytes: u64) -> Self {
+        Self { id, file, size_bytes, first: Index::default(), offsets: Vec::new() }
     }
 
     /// First and last index in this segment.
@@ -436,6 +437,22 @@ impl OffsetIndex {
             segment.index_range().is_some_and(|(first, last)| first <= index && index <= last)
         };
         self.segments.iter().rev().find(has)
+    }
+
+    /// See [`super::Handle::entry_before`].
+    pub(crate) fn entry_before(&self, index: Index, distance_bytes: u64) -> Option<Index> {
+        let newest = self.find(index)?;
+        let mut start = Some(u64::from(*newest.offsets_from(index).first()?));
+        let mut left_bytes = distance_bytes;
+        for segment in self.segments.iter().rev().skip_while(|it| it.id != newest.id) {
+            let end = start.take().unwrap_or(segment.size_bytes);
+            let is_before = |at: &u32| u64::from(*at).saturating_add(left_bytes) <= end;
+            if let Some(last) = segment.offsets.partition_point(is_before).checked_sub(1) {
+                return Some(Index::new(segment.first.get().saturating_add(last as u64)));
+            }
+            left_bytes = left_bytes.saturating_sub(end);
+        }
+        None
     }
 
     /// Removes and returns the oldest segment if all its entries are purged. Never returns the

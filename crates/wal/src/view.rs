@@ -355,6 +355,12 @@ impl Handle {
         }
     }
 
+    /// The last entry that begins at least `distance_bytes` before the entry `index` in the files.
+    /// `None` if there is none, or if `index` is not on disk.
+    pub fn entry_before(&self, index: Index, distance_bytes: u64) -> Option<Index> {
+        lock(&self.view.inner).map.entry_before(index, distance_bytes)
+    }
+
     /// The last durable index: that of an entry, or the purge frontier if no entry follows it.
     pub fn synced_index(&self) -> Option<Index> {
         lock(&self.view.inner).synced

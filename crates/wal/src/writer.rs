@@ -383,7 +383,7 @@ impl Writer {
         self.sync_all()?;
         self.active = ActiveSegment::new(file.clone(), &header, crc);
         self.spares.set_active_free_bytes(self.active.free_bytes());
-        self.view.push_segment(Segment::new(id, file));
+        self.view.push_segment(Segment::new(id, file, header.size));
         self.active.retire_due = self.content.purged.is_some();
         self.observer.rolled(id);
         Ok(())

@@ -22,7 +22,7 @@ const FAULT_DURATION: Duration = Duration::from_secs(4);
 const SLOW_SYNC: &str = "fdatasync:delay_enter=300000";
 /// Short logs: nodes make snapshots all the time, and a node that was away for long gets one. The
 /// logs keep some seconds of traffic, in case a reader of the log is delayed.
-pub const SHORT_LOGS: [&str; 4] = ["--snapshot-entries", "500", "--log-keep-entries", "2000"];
+pub const SHORT_LOGS: [&str; 4] = ["--snapshot-entries", "500", "--log-keep-bytes", "300000"];
 
 /// The fields are dropped in this order: processes, disks, network.
 pub struct Injector {

@@ -40,6 +40,9 @@ const LOW_SPACE_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(10);
 const PEER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Recent changes are part of each snapshot. They may use the free space divided by this.
 const CHANGES_SPACE_DIVISOR: u64 = 8;
+/// The log is purged when it can write fewer files than this before writes are refused. Two of them
+/// are allocated in advance, and the others last until the snapshot is complete.
+const PURGE_MARGIN_SEGMENTS: u64 = 4;
 /// Bytes of its last log file that a follower keeps for votes.
 const VOTE_RESERVE_BYTES: u64 = 256 << 10;
 
@@ -126,10 +129,10 @@ impl DiskSpaceMonitor {
                 }
                 this.raft.set_history_limit(now.free / CHANGES_SPACE_DIVISOR);
                 this.update_write_capacity();
-                if now.level == SpaceLevel::Enough {
-                    snapshot = None;
-                } else {
+                if this.needs_space(now) {
                     this.snapshot_to_free_space(&mut snapshot).await;
+                } else {
+                    snapshot = None;
                 }
                 this.purge(now, &mut purged).await;
                 stop.sleep(POLL_INTERVAL).await;
@@ -146,6 +149,13 @@ impl DiskSpaceMonitor {
         let poll = move || space.poll(&view, &metrics, &wal);
         let polled = self.raft.context().tasks.spawn_blocking("disk-space", poll).await;
         polled.unwrap_or_else(|_| (self.local_space(), self.local_space()))
+    }
+
+    /// Whether writes are refused, or soon will be unless the log is purged.
+    fn needs_space(&self, space: DiskSpace) -> bool {
+        let usable = space.free.saturating_add(self.raft.wal().preallocated_bytes());
+        let margin = self.space.segment_size_bytes.saturating_mul(PURGE_MARGIN_SEGMENTS);
+        space.level != SpaceLevel::Enough || usable < space.reserve.saturating_add(margin)
     }
 
     /// Creates a snapshot of what was applied since the last one, so that its entries can be
@@ -171,7 +181,8 @@ impl DiskSpaceMonitor {
         let snapshot = self.raft.status().snapshot;
         let upto = match space.level {
             SpaceLevel::Enough => snapshot.and_then(|snapshot| {
-                let upto = Index::new(snapshot.get().checked_sub(self.space.kept_entries)?);
+                let keep_bytes = if self.needs_space(space) { 0 } else { self.space.keep_bytes };
+                let upto = self.raft.wal().entry_before(snapshot, keep_bytes)?;
                 let now = self.raft.context().os.clock.monotonic();
                 let has_ample_space = space.free / 2 >= space.enough;
                 Some(self.raft.followers().purge_limit(upto, now, has_ample_space))

@@ -48,8 +48,8 @@ pub(super) struct SpaceTracker {
     /// `disk_reserve_bytes`.
     reserve_min_bytes: u64,
     pub(super) segment_size_bytes: u64,
-    /// Entries that are kept although a snapshot covers them.
-    pub(super) kept_entries: u64,
+    /// Bytes of the log that are kept although a snapshot covers them.
+    pub(super) keep_bytes: u64,
     latest: Mutex<DiskSpace>,
     write_capacity: Mutex<WriteCapacity>,
     /// Bytes needed for the entries that were refused last; 0: entries were accepted since.
@@ -72,7 +72,7 @@ impl SpaceTracker {
             health,
             reserve_min_bytes,
             segment_size_bytes,
-            kept_entries: log.keep_entries,
+            keep_bytes: log.keep_bytes,
             latest: Mutex::new(latest),
             write_capacity: Mutex::new(WriteCapacity {
                 level: SpaceLevel::Enough,
