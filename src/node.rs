@@ -120,9 +120,9 @@ async fn run_once(node: Node, mut stop: ShutdownSignal<'_>) -> Result<ExitReason
     };
     // Decided before the stop. The stop may also fail because of the disk, but that did not stop
     // the node.
-    let exit = exit.map_err(|error| match error {
-        NodeError::Consensus(_) | NodeError::Task(_) => node.root_cause(error),
-        error => error,
+    let exit = exit.or_else(|error| match error {
+        NodeError::Consensus(_) | NodeError::Task(_) => node.handle_failure(error),
+        error => Err(error),
     });
     running.stop(&node, matches!(exit, Ok(ExitReason::ShutdownRequested))).await;
     exit
@@ -191,7 +191,19 @@ impl Node {
         match self.health.failure().cloned() {
             None => error,
             Some(Failure::Io(reason)) => NodeError::Disk(reason),
-            Some(Failure::Corruption(what)) => NodeError::Corrupt(what),
+            Some(Failure::Corruption(what, _)) => NodeError::Corrupt(what),
+        }
+    }
+
+    /// openraft stops at an entry that it cannot read. If the snapshot covers that entry, the next
+    /// start purges it.
+    fn handle_failure(&self, error: NodeError) -> Result<ExitReason, NodeError> {
+        match self.health.failure() {
+            Some(Failure::Corruption(error, entry @ Some(_))) if *entry <= self.covered_index() => {
+                tracing::warn!(event = "log_damaged", error, "the node restarts from its snapshot");
+                Ok(ExitReason::Restart)
+            }
+            _ => Err(self.root_cause(error)),
         }
     }
 

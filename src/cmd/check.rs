@@ -85,11 +85,9 @@ pub fn check(args: &CheckArgs) -> Result<Exit, CliError> {
     let (disk, _lock) = (SystemDisk, lock_data_dir(&args.dir)?);
     let identity = identity::load(&disk, &args.dir);
     let had_log = matches!(&identity, Ok(Some(identity)) if identity.has_log);
-    let parts = [
-        check_identity(identity)?,
-        check_snapshot(&disk, &args.dir),
-        check_log(&disk, &args.dir.join(LOG_DIR), had_log),
-    ];
+    let (identity, snapshot) = (check_identity(identity)?, check_snapshot(&disk, &args.dir));
+    let covered = inspect::newest_snapshot_index(&disk, &args.dir).filter(|_| snapshot.is_intact);
+    let parts = [identity, snapshot, check_log(&disk, &args.dir.join(LOG_DIR), had_log, covered)];
     let is_intact = parts.iter().all(|part| part.is_intact);
     match args.output {
         OutputFormat::Table => {
@@ -177,7 +175,12 @@ fn check_snapshot(disk: &SystemDisk, dir: &Path) -> CheckResult {
     }
 }
 
-fn check_log(disk: &SystemDisk, dir: &Path, must_exist: bool) -> CheckResult {
+fn check_log(
+    disk: &SystemDisk,
+    dir: &Path,
+    must_exist: bool,
+    covered: Option<Index>,
+) -> CheckResult {
     let missing = || {
         if must_exist {
             CheckResult::corrupt("log", &bitacora_wal::WalError::Missing(dir.to_owned()))
@@ -188,7 +191,7 @@ fn check_log(disk: &SystemDisk, dir: &Path, must_exist: bool) -> CheckResult {
     if matches!(disk.list(dir), Err(error) if error.kind() == io::ErrorKind::NotFound) {
         return missing();
     }
-    let report = match bitacora_wal::inspect(disk, dir) {
+    let report = match bitacora_wal::inspect(disk, dir, covered) {
         Ok(report) if report.segments.is_empty() && matches!(report.verdict, Verdict::Clean) => {
             return missing();
         }
@@ -201,6 +204,13 @@ fn check_log(disk: &SystemDisk, dir: &Path, must_exist: bool) -> CheckResult {
     let mut add = |name: &str, value: Json| {
         json.as_object_mut().and_then(|fields| fields.insert(name.to_owned(), value))
     };
+    if let Some(damage) = &report.damage {
+        add("covered_damage", damage.to_string().into());
+        lines.push(format!(
+            "log        {damage}. The snapshot covers that part, so no data is lost, and the node \
+             starts. Check the disk"
+        ));
+    }
     let is_intact = match &report.verdict {
         Verdict::Clean => true,
         Verdict::TornTail(TornTail { segment, offset, bytes }) => {

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use bitacora_consensus::error::StartError;
 use bitacora_consensus::identity::{self, Identity};
 use bitacora_consensus::members::bootstrap::new_cluster::BootstrapError;
+use bitacora_consensus::raft::snapshot::inspect::newest_snapshot_index;
 use bitacora_consensus::spans::ReplicationSpans;
-use bitacora_types::whole_ms;
+use bitacora_types::{Index, whole_ms};
 use bitacora_wal::CreatePolicy;
 
 use super::observer::LogObserver;
@@ -47,6 +48,11 @@ impl Node {
         Ok(Some(known))
     }
 
+    /// The last entry of the newest snapshot.
+    pub(super) fn covered_index(&self) -> Option<Index> {
+        newest_snapshot_index(&*self.os.disk, &self.config.node.data_dir)
+    }
+
     pub(super) async fn open_log(
         &self,
         identity: &Identity,
@@ -58,6 +64,7 @@ impl Node {
             cluster: identity.cluster,
             node: identity.node,
             salt_seed: self.os.random.next_u64(),
+            covered: self.covered_index(),
             create_policy: if identity.has_log {
                 CreatePolicy::MustExist
             } else {
@@ -88,6 +95,13 @@ impl Node {
             duration_ms = whole_ms(recovered.duration),
             "the log is open"
         );
+        if let Some(error) = &recovered.damage {
+            tracing::warn!(
+                event = "log_damage_skipped",
+                %error,
+                "the snapshot covers the damaged part of the log, so no data is lost; check the disk"
+            );
+        }
         if !identity.has_log {
             // If the log is missing from now on, data was lost. Saved before the first vote; see
             // `identity`.

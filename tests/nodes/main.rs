@@ -23,6 +23,7 @@ mod catch_up;
 mod cli;
 mod client_certificates;
 mod connections;
+mod covered_log;
 mod disk_full;
 mod doctor;
 mod etcd;

@@ -134,7 +134,7 @@ impl Simulation {
 
 /// The last index on a disk, in the log or in a snapshot. `None` if the node would refuse to start.
 fn last_index(disk: &MemDisk) -> Option<Index> {
-    let log = bitacora_wal::inspect(disk, Path::new(LOG_DIR)).ok()?;
+    let log = bitacora_wal::inspect(disk, Path::new(LOG_DIR), None).ok()?;
     if matches!(log.verdict, bitacora_wal::Verdict::Refused(_)) {
         return None;
     }

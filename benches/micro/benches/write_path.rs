@@ -87,6 +87,7 @@ impl Log {
             node: RaftId::new(1),
             salt_seed: 1,
             create_policy: CreatePolicy::CreateIfMissing,
+            covered: None,
         };
         let opened = bitacora_wal::open(disk, clock, dir.path(), &options, Arc::new(NoopObserver));
         let opened = opened.expect("a log");

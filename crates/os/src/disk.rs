@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use bitacora_types::whole_ms;
+use bitacora_types::{Index, whole_ms};
 use bytes::Bytes;
 
 use super::process;
@@ -226,8 +226,8 @@ pub fn remove_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 pub enum Failure {
     /// A call to the operating system failed.
     Io(String),
-    /// The data on the disk is not what was written.
-    Corruption(String),
+    /// The data on the disk is not what was written; in this entry of the log, if that is known.
+    Corruption(String, Option<Index>),
 }
 
 /// The state of the disk, as reported by the code that uses it. Clones share it.
@@ -241,8 +241,8 @@ impl DiskHealth {
     }
 
     /// Reports corrupt data. Only the first failure is kept.
-    pub fn report_corruption(&self, details: &dyn std::fmt::Display) {
-        self.0.0.get_or_init(|| Failure::Corruption(details.to_string()));
+    pub fn report_corruption(&self, details: &dyn std::fmt::Display, entry: Option<Index>) {
+        self.0.0.get_or_init(|| Failure::Corruption(details.to_string(), entry));
     }
 
     /// The first failure, if there was one.
@@ -458,7 +458,7 @@ mod tests {
         let health = DiskHealth::default();
         assert_eq!(health.failure(), None);
         health.clone().report_failure(&"one");
-        health.report_corruption(&"two");
+        health.report_corruption(&"two", None);
         assert_eq!(health.failure(), Some(&Failure::Io("one".to_owned())));
         // ENOSPC, EDQUOT, EIO.
         let is_full = |errno| is_full(&io::Error::from_raw_os_error(errno));

@@ -347,6 +347,7 @@ pub fn fuzz_recovery(bytes: &[u8]) {
         cluster: ClusterId::from_bytes([0xC1; 16]),
         node: RaftId::new(3),
         salt_seed: 42,
+        covered: None,
         create_policy: if flags & 4 == 0 {
             CreatePolicy::CreateIfMissing
         } else {
@@ -438,7 +439,7 @@ type History = [Result<LogContents, WalError>];
 
 fn check(disk: &MemDisk, options: &Options, history: &History, corrupted: bool, repaired: bool) {
     let before = disk.all_file_contents();
-    let seen = inspect(disk, Path::new(DIR));
+    let seen = inspect(disk, Path::new(DIR), None);
     assert!(disk.all_file_contents() == before, "inspect changed a file");
     let rig = match TestLog::open(disk, options) {
         Ok(rig) => rig,

@@ -11,8 +11,8 @@ use bytes::Bytes;
 
 use super::error::{Corruption, WalError};
 use super::log_state::LogState;
-use super::scan::{DirListing, LoadedSegment, LogScanner, TornTail, find_torn_tail};
-use super::segment::{OffsetIndex, Segment};
+use super::scan::{DirListing, LogScanner, TornTail, find_torn_tail};
+use super::segment::OffsetIndex;
 use super::view::View;
 
 /// What a log contains, and whether it is corrupt.
@@ -24,6 +24,8 @@ pub struct Report {
     pub segments: Vec<SegmentReport>,
     /// The result for the whole log.
     pub verdict: Verdict,
+    /// Damage that does not keep the log from opening, because the snapshot covers it.
+    pub damage: Option<WalError>,
     /// Last purged index.
     pub purged: Option<Index>,
     /// First entry.
@@ -70,15 +72,15 @@ pub enum Verdict {
     Refused(WalError),
 }
 
-/// Reads the whole log of a stopped node.
+/// Reads the whole log of a stopped node. `covered`: see [`super::Options::covered`].
 ///
 /// # Errors
 /// The directory cannot be listed, or contains an unknown file. Corruption is not an error here: it
 /// is in the report.
-pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<Report, WalError> {
+pub fn inspect(disk: &dyn Disk, dir: &Path, covered: Option<Index>) -> Result<Report, WalError> {
     let listing = DirListing::read(disk, dir)?;
     let mut report = Report { spares: listing.spares.len(), ..Report::default() };
-    let read = read_all(disk, dir, &listing, &mut report);
+    let read = read_all(disk, dir, &listing, covered, &mut report);
     if let Err(error) = read {
         report.verdict = Verdict::Refused(error);
     }
@@ -93,13 +95,17 @@ pub struct ReadOnlyLog {
 }
 
 impl ReadOnlyLog {
-    /// Verifies the log. Ignores an incomplete last write.
+    /// Verifies the log. Ignores an incomplete last write, and damage up to the entry `covered`.
     ///
     /// # Errors
     /// Those of [`super::open`].
-    pub fn open(disk: &dyn Disk, dir: &Path) -> Result<Self, WalError> {
+    pub fn open(disk: &dyn Disk, dir: &Path, covered: Option<Index>) -> Result<Self, WalError> {
         let mut report = Report::default();
-        let (content, map) = read_all(disk, dir, &DirListing::read(disk, dir)?, &mut report)?;
+        let (content, map) =
+            read_all(disk, dir, &DirListing::read(disk, dir)?, covered, &mut report)?;
+        if report.damage.is_some() {
+            report.purged = report.purged.max(covered.filter(|last| map.find(*last).is_none()));
+        }
         if report.segments.is_empty() {
             return Err(WalError::Missing(dir.to_owned()));
         }
@@ -119,25 +125,15 @@ fn read_all(
     disk: &dyn Disk,
     dir: &Path,
     listing: &DirListing,
+    covered: Option<Index>,
     report: &mut Report,
 ) -> Result<(LogState, OffsetIndex), WalError> {
-    let mut scanner: Option<LogScanner> = None;
-    let mut map = OffsetIndex::default();
-    for id in &listing.segments {
-        let loaded = LoadedSegment::read(disk, dir, *id, OpenMode::Read, Vec::new())?;
-        let owner = (loaded.header.cluster, loaded.header.node);
-        report.owner.get_or_insert(owner);
-        let scanner = scanner.get_or_insert_with(|| LogScanner::new(owner.0, owner.1));
-        let is_last = Some(id) == listing.segments.last();
-        let stepped = scanner.scan_segment(&loaded, is_last);
-        report.purged = scanner.content.purged_upto();
-        report.first = scanner.content.range.map(|(first, _)| first);
-        report.last = scanner.content.range.map(|(_, last)| last);
-        report.has_vote = scanner.content.vote.is_some();
-        report.has_committed = scanner.content.committed.is_some();
-        let scan = stepped?;
-        map.push_segment(Segment::new(*id, loaded.file.clone(), loaded.header.size));
-        scanner.changes.drain(..).for_each(|change| map.apply(change));
+    if listing.segments.is_empty() && !listing.spares.is_empty() {
+        let corruption = Corruption::MissingFile;
+        return Err(WalError::Corrupt { segment: 1, offset: 0, index: None, corruption });
+    }
+    let (mut scanner, ids) = (LogScanner::new(None, covered), &listing.segments);
+    let read = scanner.read_segments((disk, dir), ids, OpenMode::Read, |loaded, scan| {
         report.segments.push(SegmentReport {
             id: scan.id,
             first: scan.first,
@@ -147,17 +143,17 @@ fn read_all(
             size_bytes: loaded.header.size,
             sealed: scan.sealed,
         });
-        if is_last && let (_, Some(torn)) = find_torn_tail(&loaded, &scan) {
+        if Some(&scan.id) == ids.last()
+            && let (_, Some(torn)) = find_torn_tail(loaded, scan)
+        {
             report.verdict = Verdict::TornTail(torn);
         }
-    }
-    match &scanner {
-        Some(scanner) => scanner.check_complete(map.first_missing(scanner.content.range))?,
-        None if listing.spares.is_empty() => {}
-        None => {
-            let corruption = Corruption::MissingFile;
-            return Err(WalError::Corrupt { segment: 1, offset: 0, index: None, corruption });
-        }
-    }
-    Ok((scanner.map(|scanner| scanner.content).unwrap_or_default(), map))
+    });
+    let LogScanner { owner, content, map, damage, .. } = scanner;
+    (report.owner, report.purged) = (owner, content.purged_upto());
+    (report.first, report.last) = content.range.unzip();
+    (report.has_vote, report.has_committed) = (content.vote.is_some(), content.committed.is_some());
+    read?;
+    report.damage = damage;
+    Ok((content, map))
 }

@@ -35,6 +35,8 @@
 //! stays ambiguous, as in any log: the disk corrupts the last durable batch before anything was
 //! written after it, and then the node crashes. To close this window, the writer adds a marker
 //! 50 ms after the last batch and at every clean stop.
+//!
+//! Corruption is tolerated only in what the caller no longer needs ([`Options::covered`]).
 
 #![cfg_attr(not(test), deny(clippy::arithmetic_side_effects, clippy::indexing_slicing))]
 
@@ -86,6 +88,9 @@ pub struct Options {
     pub salt_seed: u64,
     /// Whether a missing log is an error.
     pub create_policy: CreatePolicy,
+    /// The last entry of the caller's snapshot. Damage that loses no later entry, and not the vote,
+    /// does not keep the log from opening: see [`Handle::has_unreadable_entries`].
+    pub covered: Option<Index>,
 }
 
 /// Whether a missing log may be created.

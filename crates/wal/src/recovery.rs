@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_os::clock::Clock;
-use bitacora_os::disk::{self, Disk, OpenMode};
+use bitacora_os::disk::{self, Disk, DiskFile, OpenMode};
 use bitacora_types::Index;
 
 use super::error::WalError;
@@ -24,8 +24,7 @@ use super::format::{
 use super::log_state::LogState;
 use super::scan::{DirListing, LoadedSegment, LogScanner, SegmentScan, TornTail, find_torn_tail};
 use super::segment::{
-    OffsetChange, OffsetIndex, SPARES_MAX, Segment, SparePool, create_zeroed, segment_name,
-    spare_name,
+    OffsetIndex, SPARES_MAX, Segment, SparePool, create_zeroed, segment_name, spare_name,
 };
 use super::view::{ENTRY_MAX_BYTES, Log, View};
 use super::writer::{ActiveSegment, PendingBatch, Writer};
@@ -42,7 +41,7 @@ pub struct OpenedLog {
 }
 
 /// What recovery found and repaired.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default)]
 pub struct RecoveryReport {
     /// There was no log, so a new one was created.
     pub created: bool,
@@ -54,6 +53,8 @@ pub struct RecoveryReport {
     pub torn: Option<TornTail>,
     /// A crash had interrupted the change to a new segment, which is now complete.
     pub seal_finished: bool,
+    /// Damage that was skipped, because the snapshot covers it.
+    pub damage: Option<WalError>,
     /// How long recovery took.
     pub duration: Duration,
 }
@@ -163,44 +164,42 @@ fn recover(
     options: &Options,
     ids: &[u64],
 ) -> Result<InitialState, WalError> {
-    let mut scanner = LogScanner::new(options.cluster, options.node);
-    let mut map = OffsetIndex::default();
+    let mut scanner = LogScanner::new(Some((options.cluster, options.node)), options.covered);
+    let (mut before, mut newest) = (None, None);
     // Nothing is written until all files are read: if a later file is corrupt, all files must stay
     // as they are.
-    let mut before: Option<(LoadedSegment, SegmentScan)> = None;
-    let mut newest: Option<(LoadedSegment, SegmentScan)> = None;
-    for id in ids {
-        let is_last = Some(id) == ids.last();
-        let buffer = before.take().map(|(unneeded, _)| unneeded.bytes).unwrap_or_default();
-        let loaded = LoadedSegment::read(disk, dir, *id, OpenMode::Write, buffer)?;
-        let scan = scanner.scan_segment(&loaded, is_last)?;
-        map.push_segment(Segment::new(*id, loaded.file.clone(), loaded.header.size));
-        scanner.changes.drain(..).for_each(|change: OffsetChange| map.apply(change));
-        before = newest.replace((loaded, scan));
-    }
-    scanner.check_complete(map.first_missing(scanner.content.range))?;
-    let Some((loaded, scan)) = newest else {
-        return Err(WalError::Missing(dir.to_owned()));
-    };
-    if let Some((before, scan)) = &before {
-        if scanner.unsealed.is_some() {
-            rewrite_tail(dir, before, scan.end, &build_seal(before, scan))?;
+    scanner.read_segments((disk, dir), ids, OpenMode::Write, |loaded, scan| {
+        if Some(&scan.id) == ids.last() {
+            let (torn_offsets, torn) = find_torn_tail(loaded, scan);
+            let mut active =
+                ActiveSegment::new(loaded.file.clone(), &loaded.header, loaded.header_crc);
+            active.resume(scan);
+            let bytes = tail(loaded, scan, &torn_offsets);
+            newest = Some((Rewrite::new(loaded, scan.durable_offset, bytes), torn, active));
+        } else if scan.sealed {
+            before =
+                Some((Rewrite::new(loaded, scan.durable_offset, tail(loaded, scan, &[])), true));
         } else {
-            rewrite_tail(dir, before, scan.durable_offset, &tail(before, scan, &[]))?;
+            before = Some((Rewrite::new(loaded, scan.end, build_seal(loaded, scan)), false));
         }
+    })?;
+    let (rewrite, torn, active) = newest.ok_or_else(|| WalError::Missing(dir.to_owned()))?;
+    let LogScanner { content, map, entries, damage, unsealed, .. } = scanner;
+    let seal_finished = unsealed.is_some();
+    // A segment whose end is damaged gets no seal.
+    if let Some((before, _)) = before.filter(|(_, is_sealed)| *is_sealed || seal_finished) {
+        before.write(dir)?;
     }
-    let (torn_offsets, torn) = find_torn_tail(&loaded, &scan);
-    rewrite_tail(dir, &loaded, scan.durable_offset, &tail(&loaded, &scan, &torn_offsets))?;
+    rewrite.write(dir)?;
     let recovered = RecoveryReport {
         segments: map.len(),
-        entries: scanner.entries,
+        entries,
         torn,
-        seal_finished: scanner.unsealed.is_some(),
+        seal_finished,
+        damage,
         ..RecoveryReport::default()
     };
-    let mut active = ActiveSegment::new(loaded.file.clone(), &loaded.header, loaded.header_crc);
-    active.resume(&scan);
-    Ok(InitialState { active, content: scanner.content, map, recovered })
+    Ok(InitialState { active, content, map, recovered })
 }
 
 /// The missing seal of a segment, if a crash came after the next segment got its name and before
@@ -231,26 +230,37 @@ fn tail(loaded: &LoadedSegment, scan: &SegmentScan, torn_offsets: &[u64]) -> Vec
     tail
 }
 
-/// Writes the end of a file and syncs the file (W10). Most of these bytes are the same as before. A
-/// power loss during the write does not corrupt those, because a disk writes a sector completely or
-/// not at all.
-fn rewrite_tail(
-    dir: &Path,
-    loaded: &LoadedSegment,
-    from: u64,
-    tail: &[u8],
-) -> Result<(), WalError> {
-    let path = dir.join(segment_name(loaded.header.segment));
-    let written = loaded.file.write_all_at(tail, from);
-    written.map_err(|e| WalError::io("write", &path, e))?;
-    loaded.file.sync_data().map_err(|error| {
-        // The disk may still have the bytes that were replaced with zeros. Write them back to the
-        // page cache, so that the next start sees them.
-        let start = usize::try_from(from).unwrap_or(usize::MAX);
+/// The end of a file, as recovery writes it again.
+struct Rewrite {
+    segment: u64,
+    file: Arc<dyn DiskFile>,
+    offset: u64,
+    old: Vec<u8>,
+    new: Vec<u8>,
+}
+
+impl Rewrite {
+    fn new(loaded: &LoadedSegment, offset: u64, new: Vec<u8>) -> Self {
+        let start = usize::try_from(offset).unwrap_or(usize::MAX);
         let old = loaded.bytes.get(start..).unwrap_or_default();
-        let _ = loaded.file.write_all_at(old.get(..tail.len()).unwrap_or(old), from);
-        WalError::io("sync", &path, error)
-    })
+        let old = old.get(..new.len()).unwrap_or(old).to_vec();
+        Self { segment: loaded.header.segment, file: loaded.file.clone(), offset, old, new }
+    }
+
+    /// Writes the bytes and syncs the file (W10). Most of them are the same as before. A power loss
+    /// during the write does not corrupt those, because a disk writes a sector completely or not at
+    /// all.
+    fn write(&self, dir: &Path) -> Result<(), WalError> {
+        let path = dir.join(segment_name(self.segment));
+        let written = self.file.write_all_at(&self.new, self.offset);
+        written.map_err(|e| WalError::io("write", &path, e))?;
+        self.file.sync_data().map_err(|error| {
+            // The disk may still have the bytes that were replaced with zeros. Write them back to
+            // the page cache, so that the next start sees them.
+            let _ = self.file.write_all_at(&self.old, self.offset);
+            WalError::io("sync", &path, error)
+        })
+    }
 }
 
 /// Returns the spares of the right size, up to the maximum number. The others are removed.

@@ -1,17 +1,21 @@
 //! Reads the files of a log in order and finds where the valid part ends, and whether the rest is
-//! torn or corrupt. Changes nothing: [`super::fuzz_recovery`] repairs, [`super::inspect`] reports.
+//! torn or corrupt. Changes nothing: [`super::recovery`] repairs, [`super::inspect`] reports.
 //!
 //! # Torn or corrupt
 //! Batches are synced in order, so a crash can only affect what was written after the last sync.
 //! Each batch says how far its file was durable when the batch was written. A bad batch is
 //! corruption if a later header in the file says that it was durable, or if the next segment
 //! continues after it. Otherwise it was never acknowledged, and it is cut off.
+//!
+//! # Damage that a snapshot covers
+//! The scan continues at the next valid batch or segment, whose header says where the log ended at
+//! that point. The damaged part may have replaced any earlier entry, and the vote. So all of these
+//! count as lost, and the log opens only if the snapshot covers those entries and a vote follows.
 
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use bitacora_os::disk::{Disk, DiskFile, OpenMode};
+use bitacora_os::disk::{Disk, DiskFile, OpenMode, read_exact_at};
 use bitacora_types::{ClusterId, Index, RaftId};
 use bytes::Bytes;
 
@@ -22,7 +26,7 @@ use super::format::{
 };
 use super::log_state::LogState;
 use super::request::Slot;
-use super::segment::{FileName, OffsetChange, segment_name};
+use super::segment::{FileName, OffsetChange, OffsetIndex, Segment, segment_name};
 
 /// The files in the log directory.
 #[derive(Debug, Default)]
@@ -61,30 +65,17 @@ pub(crate) struct LoadedSegment {
 }
 
 impl LoadedSegment {
-    /// Reads the file into `bytes`. The allocator is slow to return or reuse so large a buffer.
-    pub(crate) fn read(
-        disk: &dyn Disk,
-        dir: &Path,
-        id: u64,
-        mode: OpenMode,
-        mut bytes: Vec<u8>,
-    ) -> Result<Self, WalError> {
-        let name = segment_name(id);
-        let path = dir.join(&name);
-        let file = disk.open(&path, mode).map_err(|e| WalError::io("open", &path, e))?;
-        let mut read = || {
-            bytes.resize(usize::try_from(file.len()?).unwrap_or(usize::MAX), 0);
-            let is_complete = file.read_at(&mut bytes, 0)? == bytes.len();
-            if is_complete { Ok(()) } else { Err(io::Error::from(io::ErrorKind::UnexpectedEof)) }
-        };
-        read().map_err(|e| WalError::io("read", &path, e))?;
+    fn read(file: Arc<dyn DiskFile>, path: &Path, id: u64) -> Result<Self, WalError> {
+        let read = |length| read_exact_at(&*file, 0, usize::try_from(length).unwrap_or(usize::MAX));
+        let bytes = file.len().and_then(read).map_err(|e| WalError::io("read", path, e))?;
         let corrupt =
             |corruption| WalError::Corrupt { segment: id, offset: 0, index: None, corruption };
         let (header, header_crc) = match SegmentHeader::decode(&bytes) {
             Ok(decoded) => decoded,
             Err(HeaderError::Unreadable) => return Err(corrupt(Corruption::InvalidHeader)),
             Err(HeaderError::Version(found)) => {
-                return Err(WalError::UnsupportedVersion { file: name, found, known: VERSION });
+                let file = segment_name(id);
+                return Err(WalError::UnsupportedVersion { file, found, known: VERSION });
             }
         };
         if header.segment != id {
@@ -113,6 +104,18 @@ impl LoadedSegment {
             .map(move |at| from.saturating_add(at))
             .filter_map(move |at| Some((at, BatchHeader::decode(&self.bytes, at, segment_ref)?)))
     }
+
+    /// The offset of a batch which says that the bytes at `offset` were durable.
+    fn proof_of_durability(&self, offset: u64) -> Option<u64> {
+        let mut headers = self.headers_from(offset);
+        headers.find(|(_, header)| u64::from(header.link.synced_offset) > offset).map(|(at, _)| at)
+    }
+
+    /// The header and the body of the batch at `offset`, if both are valid.
+    fn batch_at(&self, offset: u64) -> Option<(BatchHeader, &[u8])> {
+        let header = BatchHeader::decode(&self.bytes, offset, self.segment_ref())?;
+        header.body(&self.bytes, offset).map(|body| (header, body))
+    }
 }
 
 /// The valid part of a segment.
@@ -135,11 +138,15 @@ pub(crate) struct SegmentScan {
 }
 
 /// Reads a log from its oldest segment to its newest.
+#[derive(Default)]
 pub(crate) struct LogScanner {
-    identity: (ClusterId, RaftId),
+    pub(crate) owner: Option<(ClusterId, RaftId)>,
+    covered: Option<Index>,
     pub(crate) content: LogState,
-    pub(crate) changes: Vec<OffsetChange>,
+    pub(crate) map: OffsetIndex,
     pub(crate) entries: u64,
+    /// The last damage that was skipped.
+    pub(crate) damage: Option<WalError>,
     oldest: Option<u64>,
     previous: Option<SegmentScan>,
     /// The segment before the last one, if a crash came before its seal was durable.
@@ -147,16 +154,42 @@ pub(crate) struct LogScanner {
 }
 
 impl LogScanner {
-    pub(crate) fn new(cluster: ClusterId, node: RaftId) -> Self {
-        Self {
-            identity: (cluster, node),
-            content: LogState::default(),
-            changes: Vec::new(),
-            entries: 0,
-            oldest: None,
-            previous: None,
-            unsealed: None,
+    /// Without `owner`, the oldest segment names it. `covered`: see [`super::Options::covered`].
+    pub(crate) fn new(owner: Option<(ClusterId, RaftId)>, covered: Option<Index>) -> Self {
+        Self { owner, covered, ..Self::default() }
+    }
+
+    /// Reads and verifies the segments, one at a time, and passes each readable one to `visit`.
+    pub(crate) fn read_segments(
+        &mut self,
+        (disk, dir): (&dyn Disk, &Path),
+        ids: &[u64],
+        mode: OpenMode,
+        mut visit: impl FnMut(&LoadedSegment, &SegmentScan),
+    ) -> Result<(), WalError> {
+        for id in ids {
+            let (path, is_last) = (dir.join(segment_name(*id)), Some(id) == ids.last());
+            let file = disk.open(&path, mode).map_err(|e| WalError::io("open", &path, e))?;
+            let loaded = LoadedSegment::read(file.clone(), &path, *id);
+            let size_bytes = loaded.as_ref().map_or(0, |loaded| loaded.header.size);
+            self.map.push_segment(Segment::new(*id, file, size_bytes));
+            match loaded {
+                Ok(loaded) => visit(&loaded, &self.scan_segment(&loaded, is_last)?),
+                Err(damage @ WalError::Corrupt { .. }) if !is_last => self.skip(damage)?,
+                Err(error) => return Err(error),
+            }
         }
+        self.check_complete()
+    }
+
+    /// Forgets all that a damaged part may have changed. Without a snapshot, returns the damage.
+    fn skip(&mut self, damage: WalError) -> Result<(), WalError> {
+        if self.covered.is_none() {
+            return Err(damage);
+        }
+        self.map.apply(OffsetChange::Clear);
+        (self.content.vote, self.previous, self.damage) = (None, None, Some(damage));
+        Ok(())
     }
 
     fn corrupt(&self, segment: u64, offset: u64, corruption: Corruption) -> WalError {
@@ -164,29 +197,35 @@ impl LogScanner {
     }
 
     /// Reads the next segment. `is_last` says that no other follows.
-    pub(crate) fn scan_segment(
+    fn scan_segment(
         &mut self,
         loaded: &LoadedSegment,
         is_last: bool,
     ) -> Result<SegmentScan, WalError> {
+        use Corruption::{MissingFile, Unsealed};
         let header = &loaded.header;
-        if (header.cluster, header.node) != self.identity {
+        let expected = *self.owner.get_or_insert((header.cluster, header.node));
+        if (header.cluster, header.node) != expected {
             let owner = |cluster, node| format!("node {node} of cluster {cluster}");
             return Err(WalError::IdentityMismatch {
                 file: segment_name(header.segment),
                 found: owner(header.cluster, header.node),
-                expected: owner(self.identity.0, self.identity.1),
+                expected: owner(expected.0, expected.1),
             });
         }
         self.oldest.get_or_insert(header.segment);
         let previous = self.previous.take();
-        match &previous {
+        match previous.as_ref().map(|it| self.check_continuity(it, loaded, is_last)) {
             None => self.start_at(header),
-            Some(previous) => self.check_continuity(previous, loaded, is_last)?,
+            Some(Err(damage @ WalError::Corrupt { corruption: Unsealed | MissingFile, .. })) => {
+                self.skip(damage)?;
+                self.start_at(header);
+            }
+            Some(checked) => checked?,
         }
         let scan = self.scan(loaded)?;
         if previous.is_none() && header.segment > 1 && scan.batches == 0 {
-            return Err(self.corrupt(header.segment, scan.end, Corruption::NoValidBatch));
+            self.skip(self.corrupt(header.segment, scan.end, Corruption::NoValidBatch))?;
         }
         if is_last {
             self.check_tail(loaded, &scan)?;
@@ -213,8 +252,11 @@ impl LogScanner {
         if id != wanted {
             return Err(self.corrupt(wanted, 0, Corruption::MissingFile));
         }
+        // A damaged part may have had a purge.
+        let has_same_start = self.damage.is_some()
+            || loaded.header.first_index == self.content.range.map(|(first, _)| first);
         let continues = loaded.header.chain == previous.chain
-            && loaded.header.first_index == self.content.range.map(|(first, _)| first)
+            && has_same_start
             && loaded.header.next_index == self.content.next_index();
         if previous.sealed {
             let corruption = Corruption::BrokenSegmentChain;
@@ -243,11 +285,10 @@ impl LogScanner {
             ..SegmentScan::default()
         };
         while !scan.sealed {
-            let Some(header) = BatchHeader::decode(&loaded.bytes, scan.end, loaded.segment_ref())
-            else {
-                break;
-            };
-            let Some(body) = header.body(&loaded.bytes, scan.end) else {
+            let Some((header, body)) = loaded.batch_at(scan.end) else {
+                if self.covered.is_some() && self.skip_damaged_batches(loaded, &mut scan)? {
+                    continue;
+                }
                 break;
             };
             if header.link.previous != scan.chain {
@@ -266,6 +307,23 @@ impl LogScanner {
             }
         }
         Ok(scan)
+    }
+
+    /// Moves `scan` to the next valid batch. False if there is none, or if the bad one may be torn.
+    fn skip_damaged_batches(
+        &mut self,
+        loaded: &LoadedSegment,
+        scan: &mut SegmentScan,
+    ) -> Result<bool, WalError> {
+        let Some(later) = loaded.proof_of_durability(scan.end) else { return Ok(false) };
+        let next = loaded.headers_from(scan.end).find(|(at, _)| loaded.batch_at(*at).is_some());
+        let Some((offset, BatchHeader { link, .. })) = next else { return Ok(false) };
+        self.skip(self.corrupt(scan.id, scan.end, Corruption::CorruptDurableBatch { later }))?;
+        // The writer syncs each change of the entries before the next batch.
+        let first = self.content.purged_upto().map_or(Index::default(), Index::next);
+        self.content.range = link.synced.filter(|last| first <= *last).map(|last| (first, last));
+        (scan.end, scan.chain) = (offset, link.previous);
+        Ok(true)
     }
 
     fn replay(
@@ -299,21 +357,21 @@ impl LogScanner {
                     return Err("an entry does not follow the one before it");
                 }
                 self.content.append(record.index);
-                self.changes.push(OffsetChange::Entry(record.index, offset));
+                self.map.apply(OffsetChange::Entry(record.index, offset));
                 self.entries = self.entries.saturating_add(1);
                 scan.first = scan.first.or(Some(record.index));
                 scan.last = Some(record.index);
             }
             RecordKind::Truncate => {
                 self.content.truncate_from(record.index);
-                self.changes.push(OffsetChange::TruncateFrom(record.index));
+                self.map.apply(OffsetChange::TruncateFrom(record.index));
             }
             RecordKind::Vote => self.content.save_slot(Slot::Vote, payload()),
             RecordKind::Committed => self.content.save_slot(Slot::Committed, payload()),
             RecordKind::Purge => {
                 self.content.purge(record.index, payload());
                 if self.content.range.is_none() {
-                    self.changes.push(OffsetChange::Clear);
+                    self.map.apply(OffsetChange::Clear);
                 }
             }
             RecordKind::Seal => scan.sealed = true,
@@ -327,26 +385,30 @@ impl LogScanner {
         if scan.sealed {
             return Err(self.corrupt(scan.id.saturating_add(1), 0, Corruption::MissingFile));
         }
-        let declares =
-            |(_, header): &(u64, BatchHeader)| u64::from(header.link.synced_offset) > scan.end;
-        match loaded.headers_from(scan.end).find(declares) {
-            Some((later, _)) => {
+        match loaded.proof_of_durability(scan.end) {
+            Some(later) => {
                 Err(self.corrupt(scan.id, scan.end, Corruption::CorruptDurableBatch { later }))
             }
             None => Ok(()),
         }
     }
 
-    /// Called after all files were read, with the first entry that is in none of them. The files
-    /// continue each other without gaps, so the entry was in the file before the oldest one.
-    pub(crate) fn check_complete(&self, absent: Option<Index>) -> Result<(), WalError> {
-        let Some(index) = absent else { return Ok(()) };
-        Err(WalError::Corrupt {
-            segment: self.oldest.unwrap_or_default().saturating_sub(1),
-            offset: 0,
-            index: Some(index),
-            corruption: Corruption::MissingEntry,
-        })
+    /// Checks that the files have the vote, and each entry that the snapshot does not cover.
+    fn check_complete(&mut self) -> Result<(), WalError> {
+        if let Some(index) = self.map.first_missing(self.content.range) {
+            // Without other damage, the files have no gaps: the entry was before the oldest one.
+            self.damage.get_or_insert(WalError::Corrupt {
+                segment: self.oldest.unwrap_or_default().saturating_sub(1),
+                offset: 0,
+                index: Some(index),
+                corruption: Corruption::MissingEntry,
+            });
+        }
+        let Some(damage) = &self.damage else { return Ok(()) };
+        let uncovered = self.covered.map_or(Index::default(), Index::next);
+        let needed = self.content.range.map(|(first, last)| (first.max(uncovered), last));
+        let is_harmless = self.content.vote.is_some() && self.map.first_missing(needed).is_none();
+        if is_harmless { Ok(()) } else { Err(damage.clone()) }
     }
 }
 

@@ -322,6 +322,26 @@ impl Handle {
         self.submit(&Operation::Save(slot, bytes), done)
     }
 
+    /// Saves the vote again, so that damage in what was written before cannot lose it. Call this
+    /// after a snapshot. Does not wait for the disk.
+    ///
+    /// # Errors
+    /// The queue is full, or the log is closed or has failed.
+    pub fn repeat_vote(&self) -> Result<(), WalError> {
+        // Under one lock, so that it cannot follow a newer vote.
+        let mut inner = lock(&self.view.inner);
+        let Some(vote) = inner.content.vote.clone() else { return Ok(()) };
+        let ignore = Completion::new(Box::new(drop));
+        self.try_submit(&mut inner, &Operation::Save(Slot::Vote, vote), ignore).map_err(|it| it.1)
+    }
+
+    /// Whether [`super::open`] has skipped damaged entries. Then purge the log up to
+    /// [`super::Options::covered`] before anything else.
+    pub fn has_unreadable_entries(&self) -> bool {
+        let inner = lock(&self.view.inner);
+        inner.map.first_missing(inner.content.range).is_some_and(|it| it < inner.cache_start())
+    }
+
     /// Removes the entries up to `upto`. If `upto` is after the last entry, the log becomes empty
     /// and continues at `upto` + 1. `note` is saved with the purge frontier. Does nothing if the
     /// frontier is already at `upto` or later.
@@ -449,9 +469,9 @@ impl Handle {
     }
 
     fn submit(&self, work: &Operation, done: Callback) -> Result<(), WalError> {
-        let completion = Completion::new(done);
+        let submitted = self.try_submit(&mut lock(&self.view.inner), work, Completion::new(done));
         // Callbacks run without the lock, because they may use the log.
-        match self.try_submit(work, completion) {
+        match submitted {
             Ok(()) => Ok(()),
             Err((completion, error)) => {
                 completion.finish(Err(error.clone()));
@@ -462,11 +482,11 @@ impl Handle {
 
     fn try_submit(
         &self,
+        inner: &mut Inner,
         work: &Operation,
         completion: Completion,
     ) -> Result<(), (Completion, WalError)> {
-        let mut inner = lock(&self.view.inner);
-        if let Err(error) = Self::validate(&inner, work) {
+        if let Err(error) = Self::validate(inner, work) {
             return Err((completion, error));
         }
         let mut after = inner.content.clone();

@@ -121,7 +121,7 @@ impl DiskSpaceMonitor {
         let this = self.clone();
         let stop = self.raft.context().tasks.stop_token();
         let task = async move {
-            let (mut snapshot, mut purged) = (None, None);
+            let (mut snapshot, mut covered, mut purged) = (None, None, None);
             while !stop.is_requested() {
                 let (before, now) = this.poll_local_disk().await;
                 if before.level != now.level {
@@ -133,6 +133,10 @@ impl DiskSpaceMonitor {
                     this.snapshot_to_free_space(&mut snapshot).await;
                 } else {
                     snapshot = None;
+                }
+                let newest = this.raft.status().snapshot;
+                if newest != covered && this.raft.wal().repeat_vote().is_ok() {
+                    covered = newest;
                 }
                 this.purge(now, &mut purged).await;
                 stop.sleep(POLL_INTERVAL).await;

@@ -54,7 +54,10 @@ impl Raft {
             return Err(StartError::NoSnapshot(purged));
         }
         let machine = StateMachine::new(snapshots.clone(), restored, context.clone());
-        let log = LogStorage { wal, followers: followers.clone(), context: context.clone() };
+        let mut log = LogStorage { wal, followers: followers.clone(), context: context.clone() };
+        if let Some(covered) = has.filter(|_| log.wal.has_unreadable_entries()) {
+            log.purge(covered).await?;
+        }
         let replayed = replay(log.clone(), machine.clone()).await;
         replayed.map_err(|error| StartError::Raft(error.to_string()))?;
         let timing = &context.timing;

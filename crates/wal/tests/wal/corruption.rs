@@ -81,7 +81,7 @@ fn any_flipped_byte_of_a_closed_log_is_refused_or_harmless() {
             for mask in [1 << (at % 8), 0xFF] {
                 let corrupted = flipped(&disk, id, at, mask);
                 let before = corrupted.all_file_contents();
-                let report = inspect(&corrupted, Path::new(DIR)).unwrap();
+                let report = inspect(&corrupted, Path::new(DIR), None).unwrap();
                 assert_eq!(corrupted.all_file_contents(), before, "inspection changes nothing");
                 let opened = reopen(&corrupted);
                 let is_refused = matches!(report.verdict, Verdict::Refused(_));
@@ -98,6 +98,54 @@ fn any_flipped_byte_of_a_closed_log_is_refused_or_harmless() {
     println!("{refused} refused, {harmless} harmless");
     assert_eq!(refused + harmless, 4 * SEGMENT);
     assert!(refused > SEGMENT, "only {refused} were noticed");
+}
+
+/// Opens a log as a node does whose snapshot ends at `covered`. Returns the vote and the later
+/// entries, which must be the same at the next start.
+fn reopen_covered(disk: &MemDisk, covered: u64) -> Result<(Option<Bytes>, Vec<Bytes>), WalError> {
+    let options = Options { covered: Some(Index::new(covered)), ..options(SEGMENT) };
+    let mut rig = TestLog::open(disk, &options)?;
+    if rig.handle.has_unreadable_entries() {
+        rig.handle.purge(Index::new(covered), Bytes::new(), ignore()).unwrap();
+        rig.process();
+    }
+    let mut state = rig.state().unwrap();
+    let again = TestLog::open(&disk.after_crash(TearPolicy::Nothing, 0), &options).unwrap();
+    assert_eq!(again.state().unwrap(), state);
+    let skipped = state.first.map_or(0, |first| covered + 1 - first);
+    Ok((state.vote, state.entries.split_off(skipped.try_into().unwrap())))
+}
+
+#[test]
+fn skipping_damage_never_loses_the_vote_or_an_entry_after_the_snapshot() {
+    let (disk, _) = closed();
+    for covered in [4, 20, 26, 28] {
+        let wanted = reopen_covered(&disk, covered).unwrap();
+        for (id, at) in (0..SEGMENT).step_by(13).flat_map(|at| [(1, at), (2, at)]) {
+            if let Ok(found) = reopen_covered(&flipped(&disk, id, at, 0x10), covered) {
+                assert_eq!(found, wanted, "segment {id} byte {at}, covered {covered}");
+            }
+        }
+    }
+}
+
+#[test]
+fn any_damage_before_the_repeated_vote_is_skipped_except_in_the_header_of_its_file() {
+    let disk = MemDisk::new();
+    let mut rig = filled(&disk);
+    let end = inspect(&disk, Path::new(DIR), None).unwrap().segments[1].used_bytes;
+    rig.handle.repeat_vote().unwrap();
+    rig.handle.append(Index::new(29), vec!["needed".into()], ignore()).unwrap();
+    rig.process();
+    rig.writer.close().unwrap();
+    let wanted = (Some("vote 2".into()), vec!["needed".into()]);
+    let bytes = (0..SEGMENT).map(|at| (1, at)).chain((4096..end).map(|at| (2, at)));
+    for (id, at) in bytes.step_by(13) {
+        let found = reopen_covered(&flipped(&disk, id, at, 0x10), 28);
+        assert_eq!(found.as_ref().ok(), Some(&wanted), "segment {id} byte {at}: {found:?}");
+    }
+    disk.truncate(&segment_path(1), 5000).unwrap();
+    assert_eq!(reopen_covered(&disk, 28).unwrap(), wanted);
 }
 
 #[test]
@@ -121,13 +169,13 @@ fn only_corruption_of_the_last_batch_before_its_marker_is_taken_for_a_torn_write
     let mut rig = filled(&disk);
     let before = rig.state().unwrap();
     let newest = segments(&disk);
-    let begin = inspect(&disk, Path::new(DIR)).unwrap().segments.last().unwrap().used_bytes;
+    let begin = inspect(&disk, Path::new(DIR), None).unwrap().segments.last().unwrap().used_bytes;
     rig.handle
         .append(Index::new(29), vec![Bytes::from_static(b"the last batch")], ignore())
         .unwrap();
     rig.process();
     let after = rig.state().unwrap();
-    let end = inspect(&disk, Path::new(DIR)).unwrap().segments.last().unwrap().used_bytes;
+    let end = inspect(&disk, Path::new(DIR), None).unwrap().segments.last().unwrap().used_bytes;
     let unmarked = disk.after_crash(TearPolicy::Nothing, 0);
     rig.writer.write_idle_marker();
     let marked = disk.after_crash(TearPolicy::Everything, 0);

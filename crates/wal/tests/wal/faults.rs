@@ -176,7 +176,7 @@ fn stale_bytes_of_a_recycled_file_are_never_recovered() {
     assert_eq!(rig.state().unwrap(), wanted);
     // A valid batch of another segment does not come back either, even at the end of this segment
     // and at the batch's own offset.
-    let report = bitacora_wal::inspect(&disk, Path::new(DIR)).unwrap();
+    let report = bitacora_wal::inspect(&disk, Path::new(DIR), None).unwrap();
     let (active, older) = (&report.segments[report.segments.len() - 1], &report.segments[0]);
     let mut bytes = disk.file_content(&newest.clone().unwrap()).unwrap();
     let other = disk.file_content(&segment_path(older.id)).unwrap();
@@ -193,7 +193,12 @@ fn a_batch_behind_a_cut_does_not_come_back_when_the_cut_bytes_are_written_again(
     rig.handle.append(Index::new(0), entry("kept"), ignore()).unwrap();
     rig.process();
     let used = |disk: &MemDisk| {
-        bitacora_wal::inspect(disk, Path::new(DIR)).unwrap().segments.last().unwrap().used_bytes
+        bitacora_wal::inspect(disk, Path::new(DIR), None)
+            .unwrap()
+            .segments
+            .last()
+            .unwrap()
+            .used_bytes
     };
     let cut_at = used(&disk);
     rig.handle.save_slot(Slot::Committed, Bytes::from_static(b"hint"), ignore()).unwrap();

@@ -24,6 +24,7 @@ pub fn options(segment_size_bytes: u64) -> Options {
         node: RaftId::new(3),
         salt_seed: 42,
         create_policy: CreatePolicy::CreateIfMissing,
+        covered: None,
     }
 }
 

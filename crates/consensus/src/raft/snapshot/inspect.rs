@@ -21,6 +21,13 @@ pub struct SnapshotReport {
     pub last: Index,
 }
 
+/// The last index of the newest snapshot in a data directory, according to the name of its file.
+/// `None` if there is none, or if it cannot be opened.
+pub fn newest_snapshot_index(disk: &dyn Disk, data_dir: &Path) -> Option<Index> {
+    let (name, _) = files::newest(disk, data_dir, 0).ok()??;
+    name.split_once('-')?.0.parse().ok().map(Index::new)
+}
+
 /// Verifies the newest snapshot in a data directory. `None` if there is none.
 ///
 /// # Errors

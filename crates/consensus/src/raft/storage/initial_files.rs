@@ -63,6 +63,7 @@ fn write_log(
         node: node.node,
         salt_seed: os.random.next_u64(),
         create_policy: CreatePolicy::CreateIfMissing,
+        covered: None,
     };
     let (disk, clock) = (os.disk.clone(), os.clock.clone());
     let opened = bitacora_wal::open(disk, clock, dir, &options, Arc::new(NoopObserver))?;

@@ -49,8 +49,8 @@ impl LogStorage {
             let health = &self.context.health;
             match &error {
                 ReadLogError::Wal(failure @ WalError::Io { .. }) => health.report_failure(failure),
-                ReadLogError::Wal(corruption) if corruption.is_corruption() => {
-                    health.report_corruption(corruption);
+                ReadLogError::Wal(corruption @ WalError::Corrupt { index, .. }) => {
+                    health.report_corruption(corruption, *index);
                 }
                 _ => {}
             }

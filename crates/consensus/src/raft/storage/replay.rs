@@ -33,7 +33,7 @@ pub(crate) fn replay_files(
         }
     };
     state.set_history_limit(HistoryLimit::of_bytes(0));
-    let log = ReadOnlyLog::open(disk, log_dir)?;
+    let log = ReadOnlyLog::open(disk, log_dir, state.current().applied().map(|at| at.index))?;
     let next = state.current().next_index();
     if let Some(purged) = log.report.purged.filter(|purged| *purged >= next) {
         return Err(StartError::NoSnapshot(purged));

@@ -51,6 +51,7 @@ fn store_with(
         node: RaftId::new(1),
         salt_seed: 7,
         create_policy: CreatePolicy::CreateIfMissing,
+        covered: None,
     };
     let context = Arc::new(Context { tasks, ..context() });
     let (clock, observer) = (context.os.clock.clone(), Arc::new(NoopObserver));
