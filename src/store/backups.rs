@@ -1,5 +1,8 @@
 //! Backups on a schedule. The node that leads writes them into its `backup_dir`, and deletes the
 //! oldest ones there. `consensus::archive::backup` defines the format.
+//!
+//! A backup gets its name, counts for the alert and replaces an older one only after it was read
+//! back and verified.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,7 +10,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bitacora_config::BackupConfig;
-use bitacora_os::disk::{self, Disk};
+use bitacora_consensus::archive::backup;
+use bitacora_os::disk::{self, Disk, FileReader, OpenMode};
 use bitacora_tasks::{OnError, Tasks};
 use bitacora_telemetry::metrics::{OkOrError, SnapshotOp};
 use bitacora_types::whole_ms;
@@ -22,6 +26,9 @@ const RETRY_DELAY: Duration = Duration::from_mins(1);
 const SUFFIX: &str = ".bitacora";
 /// A backup that takes this long counts as one that failed. Perhaps the directory hangs.
 const BACKUP_TIMEOUT: Duration = Duration::from_mins(30);
+/// What to do if a backup that was just taken is not valid.
+pub const CORRUPT_BACKUP_ADVICE: &str = "The memory or the disk of this node may be faulty: take a \
+                                         backup from another node, and restart this one";
 
 impl Store {
     /// Starts to write backups, whenever this node leads.
@@ -32,7 +39,7 @@ impl Store {
         let write = async move {
             let mut next = Instant::now();
             while stop.sleep(POLL_INTERVAL).await {
-                if schedule.store.status().role == Role::Leader && Instant::now() >= next {
+                if Instant::now() >= next && schedule.is_current_leader().await {
                     next = Instant::now() + schedule.run_if_due(&backup_tasks).await;
                 }
             }
@@ -50,6 +57,12 @@ struct BackupScheduler {
 }
 
 impl BackupScheduler {
+    /// Whether this node leads a majority, and has applied every acknowledged write.
+    async fn is_current_leader(&self) -> bool {
+        self.store.status().role == Role::Leader
+            && self.store.confirm_leadership(Instant::now() + POLL_INTERVAL).await.is_ok()
+    }
+
     /// Writes a backup if one is due. Returns the time until the next one.
     async fn run_if_due(&self, tasks: &Tasks) -> Duration {
         let schedule = self.clone();
@@ -91,15 +104,21 @@ impl BackupScheduler {
         self.store.inner.metrics.state.snapshots.increment(SnapshotOp::Create, result);
     }
 
-    /// The time until the newest backup is older than the interval.
+    /// The time until the newest backup is older than the interval; zero if it is corrupt.
     fn time_until_due(&self) -> io::Result<Duration> {
         let os = &self.store.inner.os;
         os.disk.create_dir_all(&self.dir)?;
         let Some(newest) = self.names()?.pop() else { return Ok(Duration::ZERO) };
-        let written = os.disk.metadata(&self.dir.join(newest))?.modified_unix_ms;
+        let newest = self.dir.join(newest);
+        let written = os.disk.metadata(&newest)?.modified_unix_ms;
         // A clock that jumps back makes a backup early, not late.
         let age = Duration::from_millis(os.clock.wall_unix_ms().abs_diff(written));
-        Ok(self.config.interval.saturating_sub(age))
+        let left = self.config.interval.saturating_sub(age);
+        Ok(if left.is_zero() || verify_file(&*os.disk, &newest).is_err() {
+            Duration::ZERO
+        } else {
+            left
+        })
     }
 
     /// Writes a backup, then deletes the oldest ones. Writes none if nothing has changed since the
@@ -108,13 +127,19 @@ impl BackupScheduler {
         let disk = &*self.store.inner.os.disk;
         let backup = self.store.backup().map_err(io::Error::other)?;
         let name = format!("{}{:020}{SUFFIX}", self.prefix(), backup.header.index);
-        if self.names()?.contains(&name) {
+        let file = self.dir.join(name);
+        if verify_file(disk, &file).is_ok() {
             return Ok(());
         }
         // Another node may still be writing a backup into the same directory.
         let temporary = self.dir.join(format!("{}{}.tmp", self.prefix(), self.store.inner.me));
         disk::write_temp_file(disk, &temporary, backup.encoded_len(), backup.chunks())?;
-        let file = self.dir.join(name);
+        // It keeps the values that writes replace meanwhile.
+        drop(backup);
+        if let Err(error) = verify_file(disk, &temporary) {
+            disk.remove(&temporary)?;
+            return Err(io::Error::other(format!("{error}. {CORRUPT_BACKUP_ADVICE}")));
+        }
         rename_durably(disk, &temporary, &file)?;
         let names = self.names()?;
         let kept = usize::try_from(self.config.kept).unwrap_or(usize::MAX);
@@ -138,6 +163,10 @@ impl BackupScheduler {
     fn prefix(&self) -> String {
         format!("{}-", self.store.identity().cluster)
     }
+}
+
+fn verify_file(disk: &dyn Disk, path: &Path) -> Result<(), backup::BackupError> {
+    backup::verify(FileReader::new(&*disk.open(path, OpenMode::Read)?))
 }
 
 /// Gives a synced file its name, durably. Its directory may be new.

@@ -35,6 +35,7 @@ use bitacora_telemetry::Metrics;
 use bitacora_types::{NodeName, RaftId, Term};
 use tokio::time::Instant;
 
+pub use self::backups::CORRUPT_BACKUP_ADVICE;
 pub use self::error::{
     DiskShortage, ErrorCode, StoreError, UNKNOWN_OUTCOME_ADVICE, WriteOutcome, is_definitive_status,
 };
@@ -48,7 +49,7 @@ pub use self::read::{Consistency, ListPage, ListQuery, LogPage, ReadOutput};
 pub use self::retained::RetainedValues;
 pub use self::subscriptions::{Subscriber, SubscriptionId, Topic};
 pub use self::write::{Acks, Receipt, VoterAck, WriteOptions, rejection_error};
-pub use bitacora_consensus::archive::backup::Backup;
+pub use bitacora_consensus::archive::backup::{Backup, verify_chunks};
 pub use bitacora_consensus::followers::{
     CatchUp, DiskSpace, LogSync, SnapshotProgress, SpaceLevel, VoteRecord,
 };
@@ -215,11 +216,12 @@ impl Store {
     /// This node's state, as a backup. Needs no leader.
     ///
     /// # Errors
-    /// [`StoreError::NoLeader`] if this node has applied nothing yet.
+    /// [`StoreError::NoLeader`] if this node has not received the data of its cluster yet.
     pub fn backup(&self) -> Result<Backup, StoreError> {
         let backup = Backup::create(&self.inner.consensus.raft);
         let backup = backup.map_err(|error| StoreError::Internal { reason: error.to_string() })?;
-        backup.ok_or(StoreError::NoLeader)
+        let joined_at = self.identity().joined.map_or(0, |joined| joined.at.get());
+        backup.filter(|backup| backup.header.index >= joined_at).ok_or(StoreError::NoLeader)
     }
 
     /// The status of this node: role, term, members, progress.

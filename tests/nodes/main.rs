@@ -30,6 +30,7 @@ mod etcd;
 mod etcd_options;
 mod etcd_watches;
 mod failover;
+mod false_backups;
 mod faults;
 mod followers;
 mod freshness;

@@ -366,6 +366,12 @@ fn set_backup_dir(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     if text.contains('\0') {
         return Err("expected the path of a directory, found a zero byte".to_owned());
     }
+    if text.contains("://") {
+        return Err(format!(
+            "expected the path of a directory, found the URL {text:?}. Object storage is not \
+             supported: write to a directory, and copy its files"
+        ));
+    }
     draft.backups.dir = optional_path(text);
     Ok(())
 }

@@ -272,6 +272,28 @@ pub fn read_exact_at(file: &dyn DiskFile, offset: u64, length: usize) -> io::Res
     Ok(buffer)
 }
 
+/// Reads a file from its beginning to its end.
+pub struct FileReader<'a> {
+    file: &'a dyn DiskFile,
+    /// The bytes that were read so far.
+    pub offset: u64,
+}
+
+impl<'a> FileReader<'a> {
+    /// Not buffered.
+    pub fn new(file: &'a dyn DiskFile) -> Self {
+        Self { file, offset: 0 }
+    }
+}
+
+impl io::Read for FileReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.file.read_at(buffer, self.offset)?;
+        self.offset = self.offset.saturating_add(read as u64);
+        Ok(read)
+    }
+}
+
 /// Replaces a small file atomically: after a crash there is either the old or the new file. Writes
 /// and syncs a temporary file, renames it, and syncs the directory.
 pub fn replace_file(disk: &dyn Disk, dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {

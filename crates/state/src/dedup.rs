@@ -231,7 +231,7 @@ fn record_bytes(id: &WriteId, record: &WriteRecord) -> u64 {
     (id.as_str().len() as u64).saturating_add(record.outcome.len() as u64)
 }
 
-fn record_digest(owner: Owner, id: &WriteId, record: &WriteRecord) -> u128 {
+pub(super) fn record_digest(owner: Owner, id: &WriteId, record: &WriteRecord) -> u128 {
     let Position { term, index } = record.position;
     let numbers = [owner.0, term.get(), index.get(), record.wall_unix_ms].map(u64::to_le_bytes);
     let hash = record.command_hash.to_le_bytes();

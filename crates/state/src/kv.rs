@@ -27,7 +27,7 @@ const SHORT_BYTES: usize = 512;
 
 /// The part of the state hash that belongs to an entry: 128 bits over the lengths, the numbers, the
 /// key and the value.
-fn entry_digest(key: &Key, entry: &KeyEntry) -> u128 {
+pub(super) fn entry_digest(key: &Key, entry: &KeyEntry) -> u128 {
     let value_len = entry.value().as_bytes().len() as u64;
     let content_type_len = entry.value().content_type().len() as u64;
     let (key, value) = (key.as_bytes(), entry.value().stored_bytes());
@@ -66,6 +66,11 @@ fn hash_parts(parts: [&[u8]; 3]) -> u128 {
 pub struct StateHash(u128);
 
 impl StateHash {
+    /// The hash of the same state with further keys, writes or leases, whose digests have this sum.
+    pub(super) const fn with_digests(self, sum: u128) -> Self {
+        Self(self.0.wrapping_add(sum))
+    }
+
     /// The 16 bytes, little endian, as in snapshots.
     pub const fn to_bytes(self) -> [u8; 16] {
         self.0.to_le_bytes()

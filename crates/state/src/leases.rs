@@ -166,7 +166,10 @@ impl Leases {
     }
 }
 
-fn lease_digest(id: LeaseId, Lease { ttl_ms, granted, is_implicit, owner, .. }: Lease) -> u128 {
+pub(super) fn lease_digest(
+    id: LeaseId,
+    Lease { ttl_ms, granted, is_implicit, owner, .. }: Lease,
+) -> u128 {
     let numbers = [id.get(), ttl_ms, granted.get(), u64::from(is_implicit), owner.0];
     xxh3_128(numbers.map(u64::to_le_bytes).as_flattened())
 }

@@ -22,7 +22,7 @@ use bitacora_types::{
 use bytes::{Bytes, BytesMut};
 
 pub(crate) use self::decode::insert_ascending;
-pub use self::decode::{JoinFn, decode, decode_with_join};
+pub use self::decode::{JoinFn, decode, decode_with_join, verify};
 
 use super::changes::KeyChange;
 use super::dedup::WriteRecord;

@@ -330,8 +330,8 @@ table! {
         snapshot_timestamp: Gauge [] = "bitacora_snapshot_timestamp_seconds"
             "Unix time at which this node wrote its newest snapshot; 0 if there is none.";
         backup_timestamp: Gauge [] = "bitacora_backup_timestamp_seconds"
-            "Unix time of the last backup that this node has sent to a client, or has found up to \
-             date in `backup_dir`; 0 if there was none since its start.";
+            "Unix time of the last verified, current backup that this node has sent to a client, \
+             or has found in `backup_dir`; 0 if there was none since its start.";
         snapshot_sent_bytes: Counter [] = "bitacora_snapshot_sent_bytes_total"
             "Bytes of snapshots that followers have received from this node.";
         incoming_size: Gauge [] = "bitacora_snapshot_incoming_size_bytes"

@@ -5,11 +5,13 @@
 //! slowly, the transfer is aborted (`send_timeout`), so that the client does not block others. It
 //! is also aborted if the values that only it keeps in memory exceed the budget of its request.
 
+use std::io;
 use std::time::Duration;
 
 use bitacora_admission::{Budget, Class, Permit, WorkPermit};
 use bitacora_types::Index;
-use futures_util::{Stream, StreamExt, stream};
+use bytes::Bytes;
+use futures_util::{FutureExt, Stream, StreamExt, stream};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
@@ -17,7 +19,7 @@ use tokio::time::{Instant, timeout};
 use super::auth::access::Access;
 use super::error::ApiError;
 use crate::api::App;
-use crate::store::{ErrorCode, RetainedValues};
+use crate::store::{CORRUPT_BACKUP_ADVICE, ErrorCode, RetainedValues, verify_chunks};
 
 /// How often the memory of a transfer is charged while its client reads nothing.
 const CHARGE_INTERVAL: Duration = Duration::from_millis(100);
@@ -53,26 +55,54 @@ impl Transfer {
     }
 
     /// Runs `encode` on another thread, for a view of about `length` bytes that was just taken
-    /// after the entry `at`. The stream ends early if the transfer is aborted, or the token is
-    /// revoked.
+    /// after the entry `at`. The stream ends with an error if the transfer is aborted, or the token is
+    /// revoked. It counts as a backup if it is complete and `is_current`.
     pub(crate) fn start<T: Send + 'static>(
         self,
         (at, length): (Index, u64),
+        is_current: bool,
         encode: impl FnOnce(&mut ChunkSender<T>) -> Option<()> + Send + 'static,
-    ) -> impl Stream<Item = T> + Send + 'static {
+    ) -> impl Stream<Item = io::Result<T>> + Send + 'static {
         let Self { app, access, permit, memory } = self;
         let (sender, mut receiver) = mpsc::channel(BUFFERED_CHUNKS);
         let retained = RetainedValues::new(app.store.clone(), at);
         let deadline = Instant::now() + send_timeout(length);
         let mut sender = ChunkSender { retained, memory, sender, deadline };
         let (metrics, taken_unix_ms) = (app.metrics.clone(), app.store.wall_unix_ms());
-        // Nothing awaits the thread: its result is the body of the response.
-        drop(app.tasks.spawn_blocking("backup", move || {
+        let encoding = app.tasks.spawn_blocking("backup", move || {
             let _permit = permit;
-            encode(&mut sender).map(|()| metrics.state.backup_timestamp.set_unix_ms(taken_unix_ms))
-        }));
+            encode(&mut sender)?;
+            if is_current {
+                metrics.state.backup_timestamp.set_unix_ms(taken_unix_ms);
+            }
+            Some(())
+        });
         let revoked = async move { access.wait_until_revoked(&app).await };
-        stream::poll_fn(move |cx| receiver.poll_recv(cx)).take_until(revoked)
+        let aborted = || Some(Err(io::Error::other("the backup was aborted")));
+        let end = encoding.map(move |done| if let Ok(Some(())) = done { None } else { aborted() });
+        let chunks = stream::poll_fn(move |cx| receiver.poll_recv(cx)).take_until(revoked);
+        chunks.map(Ok).chain(stream::once(end).filter_map(std::future::ready))
+    }
+}
+
+/// Verifies the chunks of a backup while it passes them to `send`. The last one is passed only if
+/// the backup is valid, so that a client never gets a corrupt one in full. Blocks.
+pub(crate) fn send_verified(
+    chunks: impl Iterator<Item = Bytes>,
+    mut send: impl FnMut(Bytes) -> Option<()>,
+) -> Option<()> {
+    let (mut last, mut is_aborted) = (None, false);
+    let verified = verify_chunks(chunks.take_while(|chunk| {
+        is_aborted = last.replace(chunk.clone()).is_some_and(|before| send(before).is_none());
+        !is_aborted
+    }));
+    match verified {
+        Ok(()) => send(last?),
+        Err(_) if is_aborted => None,
+        Err(error) => {
+            tracing::error!(event = "backup_failed", %error, "{CORRUPT_BACKUP_ADVICE}");
+            None
+        }
     }
 }
 

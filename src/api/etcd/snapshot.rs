@@ -1,6 +1,5 @@
 //! `Maintenance/Snapshot`: the state as a file that etcd restores.
 
-use std::convert::Infallible;
 use std::io::{self, BufWriter, Write};
 
 use axum::body::Body;
@@ -8,7 +7,6 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use bitacora_etcd_snapshot::Export;
 use bytes::Bytes;
-use futures_util::StreamExt;
 use http_body::Frame;
 use http_body_util::StreamBody;
 use tokio::time::Instant;
@@ -19,47 +17,63 @@ use super::grpc::ok_trailers;
 use super::proto::{Empty, ResponseHeader, SnapshotResponse};
 use super::reply::Reply;
 use super::status::Status;
-use crate::api::common::transfer::{ChunkSender, Transfer};
-use crate::store::{Consistency, StoreError};
+use crate::api::common::transfer::{ChunkSender, Transfer, send_verified};
+use crate::store::{Consistency, Store, StoreError};
 
 /// Maximum bytes of the file in one response.
 const BLOB_MAX_BYTES: usize = 256 << 10;
 
 /// Has every acknowledged write if this node has a leader. Otherwise it has this node's state,
-/// as in etcd: a snapshot is needed most when the cluster is lost.
+/// as in etcd: a snapshot is needed most when the cluster is lost. That fails if the node
+/// knows that it lacks data.
 pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotResponse>, Status> {
     let Call { app, encoding, .. } = call.clone();
     let transfer = Transfer::admit(&app, &call.access, &call.budget).await?;
     let deadline = call.deadline.min(Instant::now() + 2 * app.store.leader_lease());
-    if let Err(error) = app.store.read_barrier(Consistency::Linearizable, deadline).await {
+    let barrier = app.store.read_barrier(Consistency::Linearizable, deadline).await;
+    let is_current = barrier.is_ok();
+    if let Err(error) = barrier {
         let is_leaderless = match error {
             StoreError::NoLeader | StoreError::NoQuorum | StoreError::NotLeader => true,
             StoreError::ReadTimeout { .. } => !app.store.is_fresh(Some(app.store.leader_lease())),
             _ => false,
         };
-        if !is_leaderless {
+        if !is_leaderless || lacks_data(&app.store) {
             return Err(error.into());
         }
         tracing::warn!(event = "stale_snapshot", %error, "a snapshot may lack newer writes");
     }
     call.access.revalidate(&app)?;
+    let backup = app.store.backup()?;
     let view = app.store.state_view(Consistency::Stale).value;
     let extent = (view.applied().map(|at| at.index).unwrap_or_default(), view.estimated_bytes());
     let export = Export::new(view);
     let memory = call.budget.acquire(export.memory_bytes())?;
     let header = Some(call.header_at(export.revision()));
-    let frames = transfer.start(extent, move |sender| {
+    let frames = transfer.start(extent, is_current, move |sender| {
         let _memory = memory;
+        // etcd's format has no hash of the values as they were written, but a backup has.
+        send_verified(backup.chunks(), |_| Some(()))?;
+        drop(backup);
         let written = export.write(|remaining_bytes| {
             let responses = Responses { sender: &mut *sender, encoding, header, remaining_bytes };
             BufWriter::with_capacity(BLOB_MAX_BYTES, responses)
         });
         written.ok()?;
-        // Without them, the client knows that the file is incomplete.
-        (encoding == Encoding::Grpc).then(|| sender.send(Frame::trailers(ok_trailers())))?
+        match encoding {
+            Encoding::Grpc => sender.send(Frame::trailers(ok_trailers())),
+            Encoding::Json => Some(()),
+        }
     });
-    let body = Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)));
+    let body = Body::new(StreamBody::new(frames));
     Ok(Reply::Encoded(([(CONTENT_TYPE, encoding.content_type())], body).into_response()))
+}
+
+fn lacks_data(store: &Store) -> bool {
+    let status = store.status();
+    status.applied < status.cluster_committed
+        || store.incoming_snapshot().is_some()
+        || store.describe_lost_entries().is_some()
 }
 
 /// Sends what is written to it as responses.

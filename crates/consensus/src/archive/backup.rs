@@ -13,7 +13,7 @@
 //! - BA1 A backup with a flipped, missing or additional byte is refused.
 //! - The header and the snapshot have the same index, term and number of keys.
 
-use std::io::{self, BufRead, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use bitacora_state::command::{Format, UnsupportedFormat};
 use bitacora_state::snapshot;
 use bitacora_state::{State, StateView};
 use bitacora_types::{Position, Term};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 
 use crate::identity::Identity;
@@ -34,6 +34,8 @@ pub use bitacora_state::snapshot::SnapshotError;
 const FORMAT: &str = "bitacora-backup";
 /// Maximum length of a line of the header.
 const HEADER_MAX_BYTES: u64 = 1 << 20;
+/// Size of the buffer for reading.
+const READ_BYTES: usize = 64 << 10;
 
 /// The header of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -237,6 +239,35 @@ impl VerifiedBackup {
 /// Returns an error if reading fails, or if the input is not a backup, is corrupt, or has an
 /// unsupported format.
 pub fn read_and_verify(mut reader: impl BufRead) -> Result<VerifiedBackup, BackupError> {
+    let (header, length) = read_header(&mut reader)?;
+    read_state(reader, header, length)
+}
+
+/// Like [`read_and_verify`], without the memory for the state: see [`snapshot::verify`].
+pub fn verify(reader: impl Read) -> Result<(), BackupError> {
+    let mut reader = BufReader::with_capacity(READ_BYTES, reader);
+    read_header(&mut reader)?;
+    Ok(snapshot::verify(reader)?)
+}
+
+/// Like [`verify`], for the chunks of a backup.
+pub fn verify_chunks(chunks: impl Iterator<Item = Bytes>) -> Result<(), BackupError> {
+    struct ChunkReader<I>(Bytes, I);
+
+    impl<I: Iterator<Item = Bytes>> Read for ChunkReader<I> {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            if self.0.is_empty() {
+                self.0 = self.1.next().unwrap_or_default();
+            }
+            (&mut self.0).reader().read(buffer)
+        }
+    }
+
+    verify(ChunkReader(Bytes::new(), chunks))
+}
+
+/// Returns the header, and its length in bytes.
+fn read_header(mut reader: impl BufRead) -> Result<(BackupHeader, u64), BackupError> {
     let line = read_line(&mut reader)?;
     if !line.starts_with(format!("{{\"format\":\"{FORMAT}\"").as_bytes()) {
         return Err(BackupError::NotABackup);
@@ -255,7 +286,14 @@ pub fn read_and_verify(mut reader: impl BufRead) -> Result<VerifiedBackup, Backu
         return Err(BackupError::NotABackup);
     }
     Format::supported(versioned.version)?;
-    let header: BackupHeader = serde_json::from_slice(&line).map_err(corrupt)?;
+    Ok((serde_json::from_slice(&line).map_err(corrupt)?, length))
+}
+
+fn read_state(
+    reader: impl BufRead,
+    header: BackupHeader,
+    header_bytes: u64,
+) -> Result<VerifiedBackup, BackupError> {
     let (state, extra) = snapshot::decode_with_join(reader, u64::MAX, process::run_in_parallel)?;
     let meta = decode_snapshot_meta(extra.clone().into());
     let meta = meta.map_err(|error| BackupError::InvalidHeader(error.to_string()))?;
@@ -271,7 +309,7 @@ pub fn read_and_verify(mut reader: impl BufRead) -> Result<VerifiedBackup, Backu
     if snapshot::encoded_len(view, &extra) != header.snapshot_bytes {
         return Err(BackupError::Mismatch("length"));
     }
-    let bytes = header.snapshot_bytes.saturating_add(length);
+    let bytes = header.snapshot_bytes.saturating_add(header_bytes);
     Ok(VerifiedBackup { header, state, bytes })
 }
 
@@ -351,6 +389,7 @@ mod tests {
         }
         let golden = std::fs::read(path).unwrap();
         assert_eq!(sample(), golden);
+        verify(&golden[..]).unwrap();
         let contents = read_and_verify(&golden[..]).unwrap();
         assert_eq!((contents.header.index, contents.header.keys), (4, 3));
         assert_eq!(contents.bytes, golden.len() as u64);
@@ -380,6 +419,7 @@ mod tests {
                 bad[at] ^= 1 << bit;
                 let error = read_and_verify(&bad[..]).err();
                 assert!(error.is_some_and(|e| e.is_corruption()), "bit {bit} of byte {at}");
+                assert!(verify(&bad[..]).is_err(), "bit {bit} of byte {at}");
             }
         }
         let more = [good.as_slice(), b"\n"].concat();

@@ -9,9 +9,9 @@ use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, LeaseId, Position, Term,
 use super::{ENTRY_FIXED, MAGIC, SnapshotError};
 use crate::changes::{ChangeHistory, HistoryLimit, KeyChange};
 use crate::command::{Format, TokenOutcome, decode_outcome, decode_token};
-use crate::dedup::{DedupTable, WriteRecord};
-use crate::kv::{StateView, with_digest};
-use crate::leases::Lease;
+use crate::dedup::{WriteRecord, record_digest};
+use crate::kv::{StateView, entry_digest, with_digest};
+use crate::leases::{Lease, lease_digest};
 use crate::tokens::Tokens;
 use crate::{Owner, State};
 
@@ -21,6 +21,7 @@ const PREALLOCATE_MAX_BYTES: u64 = 64 << 10;
 const NODE_ENTRIES: usize = 16;
 /// Keys go from the reader to the map in groups of this size.
 const GROUP_ENTRIES: usize = 1024;
+const INVALID_LEASE: SnapshotError = SnapshotError::Corrupt("a lease is not valid");
 
 /// Runs two closures to completion, either concurrently or in order.
 pub type JoinFn = fn(&mut dyn FnMut(), &mut (dyn FnMut() + Send));
@@ -44,39 +45,38 @@ pub fn decode_with_join(
     changes_max_bytes: u64,
     join: JoinFn,
 ) -> Result<(State, Vec<u8>), SnapshotError> {
-    let mut input = Decoder { reader, crc: 0, buffer: Vec::new() };
-    if &input.array::<8>("header")? != MAGIC {
-        return Err(SnapshotError::NotASnapshot);
-    }
-    let format = match Format::supported(u8::from_le_bytes(input.array("format")?)) {
-        Ok(format) => format,
-        Err(error) => return Err(input.unsupported_or_corrupt(SnapshotError::Format(error))),
-    };
-    let applied = input.applied()?;
-    let extra_len = input.u64("header")?;
-    let extra = input.bytes(extra_len, "extra bytes")?.to_vec();
-    let mut view = input.entries(applied, join)?;
-    view.upgrade_format(format);
-    view.writes = input.writes(applied)?;
-    input.leases(&mut view)?;
-    view.tokens = input.tokens(applied)?;
-    view.compacted_index = Index::new(input.u64("compacted index")?);
-    if input.array::<16>("state hash")? != view.hash().to_bytes() {
-        return Err(SnapshotError::Corrupt("its entries do not match its state hash"));
-    }
+    let (mut input, mut view, extra) = Decoder::open(reader)?;
+    let applied = view.applied();
+    input.build_map(&mut view, join)?;
+    input.writes(applied, |owner, id, record| {
+        let is_new = view.writes.get(owner, &id).is_none();
+        is_new.then(|| view.writes.insert(owner, id, record))
+    })?;
+    input.leases(applied, |id, lease| _ = view.leases.grant(id, lease))?;
+    view.leases.is_consistent().then_some(()).ok_or(INVALID_LEASE)?;
+    input.tokens_and_hash(&mut view, 0)?;
     let limit = HistoryLimit::of_bytes(changes_max_bytes);
     view.changes = input.changes(&view, view.history_max_bytes(limit))?;
     view.set_history_limit(limit);
-    let found = input.crc;
-    let expected = u32::from_le_bytes(input.array("checksum")?);
-    if expected != found {
-        return Err(SnapshotError::Checksum { expected, found });
-    }
-    match input.bytes(1, "end") {
-        Err(SnapshotError::Truncated(_)) => Ok((State { current: view }, extra)),
-        Ok(_) => Err(SnapshotError::TrailingBytes),
-        Err(error) => Err(error),
-    }
+    input.finish().map(|()| (State { current: view }, extra))
+}
+
+/// Decodes a snapshot and checks its state hash and its checksum, without the memory for its state.
+/// The hash was computed when each key was written, so this also finds values that have changed in
+/// memory since. `reader` should be buffered.
+pub fn verify(reader: impl Read) -> Result<(), SnapshotError> {
+    let (mut input, mut view, _) = Decoder::open(reader)?;
+    let (applied, mut sum) = (view.applied(), 0_u128);
+    let mut add = |digest| sum = sum.wrapping_add(digest);
+    input.entries(applied, |key, entry| add(entry_digest(&key, &entry)))?;
+    input.writes(applied, |owner, id, record| {
+        add(record_digest(owner, &id, &record));
+        Some(())
+    })?;
+    input.leases(applied, |id, lease| add(lease_digest(id, lease)))?;
+    input.tokens_and_hash(&mut view, sum)?;
+    input.changes(&view, 0)?;
+    input.finish()
 }
 
 struct Decoder<R> {
@@ -87,6 +87,53 @@ struct Decoder<R> {
 }
 
 impl<R: Read> Decoder<R> {
+    /// Reads the header. Also returns an empty state at its position, and the `extra` bytes.
+    fn open(reader: R) -> Result<(Self, StateView, Vec<u8>), SnapshotError> {
+        let mut input = Self { reader, crc: 0, buffer: Vec::new() };
+        if &input.array::<8>("header")? != MAGIC {
+            return Err(SnapshotError::NotASnapshot);
+        }
+        let mut view = StateView::default();
+        match Format::supported(u8::from_le_bytes(input.array("format")?)) {
+            Ok(format) => view.upgrade_format(format),
+            Err(error) => return Err(input.unsupported_or_corrupt(SnapshotError::Format(error))),
+        }
+        if let Some(applied) = input.applied()? {
+            view.advance_applied(applied);
+        }
+        let extra_len = input.u64("header")?;
+        let extra = input.bytes(extra_len, "extra bytes")?.to_vec();
+        Ok((input, view, extra))
+    }
+
+    /// `omitted`: the sum of the digests of all that was read, but not put into `view`.
+    fn tokens_and_hash(
+        &mut self,
+        view: &mut StateView,
+        omitted: u128,
+    ) -> Result<(), SnapshotError> {
+        view.tokens = self.tokens(view.applied())?;
+        view.compacted_index = Index::new(self.u64("compacted index")?);
+        if self.array::<16>("state hash")? != view.hash().with_digests(omitted).to_bytes() {
+            return Err(SnapshotError::Corrupt("its entries do not match its state hash"));
+        }
+        Ok(())
+    }
+
+    /// Reads the checksum, and the end of the input.
+    fn finish(mut self) -> Result<(), SnapshotError> {
+        let found = self.crc;
+        let expected = u32::from_le_bytes(self.array("checksum")?);
+        if expected != found {
+            return Err(SnapshotError::Checksum { expected, found });
+        }
+        match self.bytes(1, "end") {
+            Err(SnapshotError::Truncated(_)) => Ok(()),
+            Ok(_) => Err(SnapshotError::TrailingBytes),
+            Err(error) => Err(error),
+        }
+    }
+
     fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], SnapshotError> {
         let mut array = [0; N];
         read_exact(&mut self.reader, &mut array, what)?;
@@ -143,36 +190,46 @@ impl<R: Read> Decoder<R> {
         }
     }
 
-    fn entries(
-        &mut self,
-        applied: Option<Position>,
-        join: JoinFn,
-    ) -> Result<StateView, SnapshotError> {
-        let mut view = StateView::default();
-        if let Some(applied) = applied {
-            view.advance_applied(applied);
-        }
+    fn build_map(&mut self, map: &mut StateView, join: JoinFn) -> Result<(), SnapshotError> {
         // A limit would block the closures if they run in turn. A waiting key takes less memory
         // than it will take in the map.
         let (sender, groups) = mpsc::channel();
-        let (mut sender, mut read, map) = (Some(sender), Ok(()), &mut view);
+        let (mut sender, mut read, applied) = (Some(sender), Ok(()), map.applied());
         join(
             // The map is complete when the sender is dropped.
             &mut || read = sender.take().map_or(Ok(()), |to| self.send_entries(applied, &to)),
             &mut move || insert_ascending(map, groups.iter().flatten()),
         );
-        read.map(|()| view)
+        read
     }
 
-    /// Reads and checks the keys.
     fn send_entries(
         &mut self,
         applied: Option<Position>,
         to: &Sender<Vec<(Key, KeyEntry)>>,
     ) -> Result<(), SnapshotError> {
+        let mut group = Vec::new();
+        // The receiver lives longer than this function.
+        let send = |group| drop(to.send(group));
+        self.entries(applied, |key, entry| {
+            group.push((key, entry));
+            if group.len() == GROUP_ENTRIES {
+                send(std::mem::take(&mut group));
+            }
+        })?;
+        send(group);
+        Ok(())
+    }
+
+    /// Reads and checks the keys.
+    fn entries(
+        &mut self,
+        applied: Option<Position>,
+        mut visit: impl FnMut(Key, KeyEntry),
+    ) -> Result<(), SnapshotError> {
         // The empty start value is smaller than every key.
-        let (mut last, mut group) = (Vec::new(), Vec::new());
-        for left in (0..self.u64("number of entries")?).rev() {
+        let mut last = Vec::new();
+        for _ in 0..self.u64("number of entries")? {
             let (key, entry) = self.entry()?;
             let is_valid = |entry: &KeyEntry| {
                 let KeyMetadata { create_index, modify_index, .. } = entry.metadata();
@@ -187,17 +244,17 @@ impl<R: Read> Decoder<R> {
             }
             last.clear();
             last.extend_from_slice(key.as_bytes());
-            group.push((key, entry));
-            if group.len() == GROUP_ENTRIES || left == 0 {
-                // The receiver lives longer than this function.
-                let _ = to.send(std::mem::take(&mut group));
-            }
+            visit(key, entry);
         }
         Ok(())
     }
 
-    fn writes(&mut self, applied: Option<Position>) -> Result<DedupTable, SnapshotError> {
-        let mut writes = DedupTable::default();
+    /// `visit` returns `None` to refuse a write.
+    fn writes(
+        &mut self,
+        applied: Option<Position>,
+        mut visit: impl FnMut(Owner, WriteId, WriteRecord) -> Option<()>,
+    ) -> Result<(), SnapshotError> {
         let mut last = None;
         for _ in 0..self.u64("writes")? {
             let owner = Owner(self.u64("write")?);
@@ -214,31 +271,33 @@ impl<R: Read> Decoder<R> {
             let length = u32::from_le_bytes(self.array("write")?);
             let outcome: Box<[u8]> = self.bytes(u64::from(length), "outcome")?.into();
             let is_in_order = last < Some((owner, position.index)) && Some(position) <= applied;
-            if !is_in_order || writes.get(owner, &id).is_some() || decode_outcome(&outcome).is_err()
-            {
+            let is_valid = is_in_order && decode_outcome(&outcome).is_ok();
+            let record = WriteRecord { position, wall_unix_ms, command_hash, outcome };
+            if !is_valid || visit(owner, id, record).is_none() {
                 return Err(SnapshotError::Corrupt("a write with an id is not valid"));
             }
             last = Some((owner, position.index));
-            writes.insert(owner, id, WriteRecord { position, wall_unix_ms, command_hash, outcome });
         }
-        Ok(writes)
+        Ok(())
     }
 
-    fn leases(&mut self, view: &mut StateView) -> Result<(), SnapshotError> {
-        let invalid = || SnapshotError::Corrupt("a lease is not valid");
+    fn leases(
+        &mut self,
+        applied: Option<Position>,
+        mut visit: impl FnMut(LeaseId, Lease),
+    ) -> Result<(), SnapshotError> {
         let mut last = None;
         for _ in 0..self.u64("leases")? {
             let id = LeaseId::new(self.u64("lease")?).filter(|id| last < Some(*id));
             let (ttl_ms, granted) = (self.u64("lease")?, Index::new(self.u64("lease")?));
             let owner = Owner(self.u64("lease")?);
             let [flag] = self.array("lease")?;
-            let is_past = view.applied().is_some_and(|applied| granted <= applied.index);
-            let id = id.filter(|_| is_past && flag <= 1).ok_or_else(invalid)?;
-            view.leases
-                .grant(id, Lease { ttl_ms, granted, is_implicit: flag == 1, key_count: 0, owner });
+            let is_past = applied.is_some_and(|applied| granted <= applied.index);
+            let id = id.filter(|_| is_past && flag <= 1).ok_or(INVALID_LEASE)?;
+            visit(id, Lease { ttl_ms, granted, is_implicit: flag == 1, key_count: 0, owner });
             last = Some(id);
         }
-        view.leases.is_consistent().then_some(()).ok_or_else(invalid)
+        Ok(())
     }
 
     fn tokens(&mut self, applied: Option<Position>) -> Result<Tokens, SnapshotError> {

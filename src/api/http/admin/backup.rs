@@ -3,14 +3,11 @@
 //! Unless the client asks for `consistency=stale`, the backup has everything that was acknowledged
 //! before the request.
 
-use std::convert::Infallible;
-
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderValue, header, request::Parts};
 use axum::response::{IntoResponse, Response};
 use bitacora_types::Index;
-use futures_util::StreamExt;
 use tokio::time::Instant;
 
 use crate::api::App;
@@ -20,7 +17,7 @@ use crate::api::common::error::ApiError;
 use crate::api::common::names::INDEX;
 use crate::api::common::params::{self, Param, Params};
 use crate::api::common::read;
-use crate::api::common::transfer::Transfer;
+use crate::api::common::transfer::{Transfer, send_verified};
 use crate::store::Consistency;
 
 /// Parameters of `GET /v1/backup`.
@@ -39,10 +36,10 @@ pub(crate) async fn backup(State(app): State<App>, head: Parts) -> Result<Respon
     }
     let backup = app.store.backup()?;
     let (length, head) = (backup.encoded_len(), backup.header.clone());
-    let chunks = transfer.start((Index::new(head.index), length), move |sender| {
-        backup.chunks().try_for_each(|chunk| sender.send(chunk))
+    let chunks = transfer.start((Index::new(head.index), length), head.current, move |sender| {
+        send_verified(backup.chunks(), |chunk| sender.send(chunk))
     });
-    let mut response = Body::from_stream(chunks.map(Ok::<_, Infallible>)).into_response();
+    let mut response = Body::from_stream(chunks).into_response();
     let headers = response.headers_mut();
     let media = HeaderValue::from_static("application/octet-stream");
     headers.insert(header::CONTENT_TYPE, media);

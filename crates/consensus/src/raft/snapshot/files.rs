@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bitacora_os::disk::{self, Disk, DiskFile, OpenMode};
+use bitacora_os::disk::{self, Disk, DiskFile, FileReader, OpenMode};
 use bitacora_os::{lock, process};
 use bitacora_state::snapshot::{self, SnapshotError};
 use bitacora_state::{State, StateView};
@@ -351,7 +351,7 @@ fn decode_with_progress(
 ) -> io::Result<(SnapshotMeta, State)> {
     let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
     // Buffered, because the file is as large as the state that is built from it.
-    let bytes = ProgressReader { file: &*file.file, at: 0, progress };
+    let bytes = ProgressReader { file: FileReader::new(&*file.file), progress };
     let bytes = BufReader::with_capacity(READ_BYTES, bytes);
     let decoded =
         snapshot::decode_with_join(bytes, file.changes_max_bytes, process::run_in_parallel);
@@ -366,16 +366,14 @@ fn decode_with_progress(
 
 /// Reads a file from beginning to end.
 struct ProgressReader<'a> {
-    file: &'a dyn DiskFile,
-    at: u64,
+    file: FileReader<'a>,
     progress: ProgressCallback<'a>,
 }
 
 impl Read for ProgressReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.file.read_at(buffer, self.at)?;
-        self.at = self.at.saturating_add(read as u64);
-        (self.progress)(self.at)?;
+        let read = self.file.read(buffer)?;
+        (self.progress)(self.file.offset)?;
         Ok(read)
     }
 }
