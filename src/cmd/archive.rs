@@ -1,7 +1,7 @@
 //! Reads what `restore` and `backup verify` take: a backup, or a snapshot of etcd.
 
 use std::fs::{File, Metadata};
-use std::io::{self, BufReader, Cursor, IsTerminal, Read};
+use std::io::{self, BufReader, Cursor, IsTerminal, Read, Seek};
 use std::path::Path;
 
 use bitacora_cli::error::CliError;
@@ -18,9 +18,25 @@ pub(super) enum Archive {
     Etcd(Import),
 }
 
+/// Whether a snapshot of etcd must end with its hash. A backup is always verified.
+#[derive(Clone, Copy)]
+pub(super) enum HashCheck {
+    Required,
+    Skipped,
+}
+
+impl HashCheck {
+    fn import(self, file: impl Read + Seek) -> Result<Import, etcd::Error> {
+        match self {
+            Self::Required => etcd::import(file),
+            Self::Skipped => etcd::import_unverified(file),
+        }
+    }
+}
+
 impl Archive {
     /// Reads and checks a whole file, or stdin.
-    pub(super) fn read(path: &Path) -> Result<Self, CliError> {
+    pub(super) fn read(path: &Path, hash_check: HashCheck) -> Result<Self, CliError> {
         let failed = |error| read_error(path, error);
         if is_stdio(path) && io::stdin().is_terminal() {
             output::print_stderr("reading a backup from stdin");
@@ -40,12 +56,12 @@ impl Archive {
             return read_backup(path, start.as_slice().chain(reader), length).map(Self::Backup);
         }
         let imported = match file.as_ref().filter(|it| it.metadata().is_ok_and(|it| it.is_file())) {
-            Some(file) => etcd::import(file),
+            Some(file) => hash_check.import(file),
             // A pipe cannot seek.
             None => reader
                 .read_to_end(&mut start)
                 .map_err(Into::into)
-                .and_then(|_| etcd::import(Cursor::new(start))),
+                .and_then(|_| hash_check.import(Cursor::new(start))),
         };
         imported.map(Self::Etcd).map_err(|error| match error {
             etcd::Error::Read(error) => failed(error),

@@ -22,7 +22,7 @@ use bitacora_os::Os;
 use bitacora_os::disk::{Disk, SystemDisk};
 use bytes::Bytes;
 
-use super::archive::{Archive, describe_import, display_name, is_stdio, read_backup};
+use super::archive::{Archive, HashCheck, describe_import, display_name, is_stdio, read_backup};
 use super::check::lock_data_dir;
 use crate::node::LOG_DIR;
 
@@ -65,10 +65,12 @@ enum BackupCommand {
 /// Saves or verifies a backup.
 pub async fn backup(args: BackupArgs) -> Result<Exit, CliError> {
     match (&args.command, &args.file) {
-        (Some(BackupCommand::Verify { file, output }), _) => match Archive::read(file)? {
-            Archive::Backup(backup) => print_summary(file, &backup, *output),
-            Archive::Etcd(import) => print_import(file, &import, *output),
-        },
+        (Some(BackupCommand::Verify { file, output }), _) => {
+            match Archive::read(file, HashCheck::Required)? {
+                Archive::Backup(backup) => print_summary(file, &backup, *output),
+                Archive::Etcd(import) => print_import(file, &import, *output),
+            }
+        }
         (None, Some(file)) => return run_until_signal(save(&args, file)).await,
         (None, None) => return Err(CliError::Usage("name the file to write".to_owned())),
     }

@@ -21,7 +21,7 @@ use bitacora_state::StateView;
 use bitacora_types::{Index, NodeName, NodeUrl};
 use serde_json::json;
 
-use super::archive::{Archive, describe_import};
+use super::archive::{Archive, HashCheck, describe_import};
 use crate::node::{LOCK_FILE, LOG_DIR};
 
 /// The directory that a new file system contains.
@@ -48,6 +48,10 @@ pub struct RestoreArgs {
     /// Leave out the tokens of the old cluster
     #[arg(long)]
     drop_tokens: bool,
+    /// Do not verify the hash of an etcd snapshot. Needed for member/snap/db of a stopped etcd,
+    /// which has none, and may lack the last writes if etcd has crashed
+    #[arg(long)]
+    skip_hash_check: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     output: OutputFormat,
@@ -62,7 +66,8 @@ pub fn restore(args: &RestoreArgs) -> Result<Exit, CliError> {
             "{dir} is not empty (it contains {found}): choose an empty or a new directory"
         )));
     }
-    let (archive, os) = (Archive::read(&args.file)?, Os::system());
+    let hash_check = if args.skip_hash_check { HashCheck::Skipped } else { HashCheck::Required };
+    let (archive, os) = (Archive::read(&args.file, hash_check)?, Os::system());
     let now_ms = os.clock.wall_unix_ms();
     let index = match &archive {
         Archive::Backup(VerifiedBackup { header, .. }) => {

@@ -45,13 +45,24 @@ pub fn import(mut file: impl Read + Seek) -> Result<Import, Error> {
     import_database(file, length)
 }
 
+/// Like [`import`], but ignores the hash, as `etcdutl snapshot restore --skip-hash-check` does. So
+/// it also reads `member/snap/db` of a stopped etcd, and does not notice a damaged value.
+///
+/// # Errors
+/// [`Error`].
+pub fn import_unverified(mut file: impl Read + Seek) -> Result<Import, Error> {
+    let length = file.seek(SeekFrom::End(0))?;
+    import_database(file, length)
+}
+
 /// Returns the length without the hash.
 fn verify_hash(file: &mut (impl Read + Seek)) -> Result<u64, Error> {
     let length = file.seek(SeekFrom::End(0))?;
     if length % SECTOR_BYTES != HASH_BYTES {
         return Err(Error::Corrupt(
             "it has no hash at its end. It is truncated, or a copy of member/snap/db, which may \
-             lack the newest writes: use `etcdctl snapshot save`",
+             lack the newest writes: use `etcdctl snapshot save`, or if etcd no longer runs, \
+             `bitacora restore --skip-hash-check`",
         ));
     }
     file.rewind()?;

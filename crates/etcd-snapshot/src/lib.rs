@@ -24,7 +24,7 @@ use bitacora_types::ValidationError;
 
 pub use self::bbolt::{SIGNATURE_BYTES, has_signature};
 pub use self::export::Export;
-pub use self::import::{Import, import};
+pub use self::import::{Import, import, import_unverified};
 
 /// Why a snapshot cannot be imported.
 #[derive(Debug, thiserror::Error)]
