@@ -294,6 +294,7 @@ impl Store {
         match intake.level {
             SpaceLevel::Enough | SpaceLevel::Deletes if growth == StateGrowth::None => Ok(()),
             SpaceLevel::Enough if growth == StateGrowth::Leased && has_reserve() => Ok(()),
+            SpaceLevel::Enough if self.with_state(|state| state.only_overwrites(command)) => Ok(()),
             SpaceLevel::Enough => Err(StoreError::StateFull { max }),
             SpaceLevel::Deletes | SpaceLevel::Reserve => {
                 Err(StoreError::DiskFull { shortage: DiskShortage(intake.low_space_voters) })

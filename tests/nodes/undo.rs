@@ -4,7 +4,7 @@ use bitacora_os::clock::rfc3339;
 use serde_json::{Value as Json, json};
 
 use crate::support;
-use support::cluster::{Cluster, Node};
+use support::cluster::{Cluster, LEAST_MEMORY, Node};
 use support::http::{get, post, put};
 use support::{WAIT_TIMEOUT, eventually, secret};
 
@@ -65,6 +65,23 @@ fn a_prefix_is_put_back_as_it_was_with_its_bytes_types_and_expiry() {
     let url = other.nodes[0].url();
     node.shell(&format!("bitacora export app/ | bitacora import - --url {url}"), 0);
     assert_eq!(contents(&other.nodes[0], "app/"), before);
+}
+
+#[test]
+fn undo_works_when_new_keys_or_longer_values_have_filled_the_state() {
+    for folder in ["new", "old"] {
+        let cluster = Cluster::start(1, &LEAST_MEMORY);
+        let node = &cluster.nodes[0];
+        let old: Json = (0..50).map(|n| (format!("app/old/{n}"), json!(n))).collect();
+        write(node, &post("/write", old.to_string()));
+        let index = write(node, &put("/v1/kv/app/config", "good"))["index"].clone();
+        let before = contents(node, "app/");
+        write(node, &put("/v1/kv/app/config", "bad"));
+        let fill = |n| node.send(&put(format!("/v1/kv/app/{folder}/{n}"), vec![b'x'; 400_000]));
+        assert_eq!((0..50).map(fill).find(|it| it.status != 200).unwrap().code(), "state_full");
+        node.shell(&format!("bitacora export app/ --at {index} | bitacora import - --prune"), 0);
+        assert_eq!(contents(node, "app/"), before);
+    }
 }
 
 #[test]

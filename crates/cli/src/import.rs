@@ -30,6 +30,8 @@ use super::progress::Progress;
 /// Limits of one transaction. It may have one larger value.
 const BATCH_KEYS_MAX: usize = 1000;
 const BATCH_MAX_BYTES: usize = 1 << 20;
+/// The status of a write for which the state or the disks are too full.
+const INSUFFICIENT_STORAGE: u16 = 507;
 /// The TTLs that the HTTP API grants. etcd's API grants others.
 const TTL_MIN_MS: u64 = 1000;
 const TTL_MAX_MS: u64 = 365 * 24 * 3600 * 1000;
@@ -57,6 +59,8 @@ struct Record {
     lease: Option<(LeaseId, u64)>,
     /// The key has this lease now.
     has_lease: bool,
+    /// The key has a value that is at least as long now.
+    fits: bool,
 }
 
 /// A key, and its record; `None` deletes it.
@@ -180,7 +184,7 @@ fn decode(line: KeyLine) -> Result<(Key, Record), String> {
         (Some(lease), Some(ttl_ms)) => Some((lease.parse().map_err(text)?, ttl_ms)),
         _ => return Err("expected both lease and ttl_ms, or neither".to_owned()),
     };
-    Ok((key, Record { value: value.map_err(text)?, lease, has_lease: false }))
+    Ok((key, Record { value: value.map_err(text)?, lease, has_lease: false, fits: false }))
 }
 
 struct Importer {
@@ -194,7 +198,8 @@ struct Importer {
 }
 
 impl Importer {
-    /// Compares the records with the current keys. Deletions come last.
+    /// Compares the records with the current keys. Changes that free space come first, because the
+    /// state may be full.
     async fn plan(
         &mut self,
         header: &Header,
@@ -215,6 +220,8 @@ impl Importer {
                 };
                 record.has_lease = record.lease == current.lease
                     && (self.is_same_cluster || record.lease.is_none());
+                record.fits =
+                    record.value.stored_bytes().len() <= current.value.stored_bytes().len();
                 let is_equal = |one: &Value, other: &Value| {
                     (one.as_bytes(), one.content_type()) == (other.as_bytes(), other.content_type())
                 };
@@ -224,10 +231,15 @@ impl Importer {
                 }
             }
         }
-        Ok(records.into_iter().map(|(key, record)| (key, Some(record))).chain(deletions).collect())
+        let writes = records.into_iter().map(|(key, record)| (key, Some(record)));
+        let mut changes: Vec<Change> = writes.chain(deletions).collect();
+        let needs_grant = |it: &Record| it.lease.is_some() && !it.has_lease;
+        changes.sort_by_key(|(_, record)| record.as_ref().map(|it| (!it.fits, needs_grant(it))));
+        Ok(changes)
     }
 
-    /// Applies the changes in transactions. Splits one that is refused, to find the keys that fail.
+    /// Applies the changes in transactions. Splits one that is refused, to find the keys that fail,
+    /// or to free space with its first part.
     async fn apply(&mut self, changes: &[Change]) -> Result<(), Error> {
         let mut progress = Progress::keys("importing", Some(changes.len() as u64));
         let mut pending = batches(changes);
@@ -246,7 +258,9 @@ impl Importer {
                         progress.print_stderr(&format!("bitacora: cannot {what}: {why}"));
                     }
                 }
-                (Err(Error::Refused { problem, .. }), _) if is_about_keys(problem.status) => {
+                (Err(Error::Refused { problem, .. }), [_, _, ..])
+                    if is_about_keys(problem.status) || problem.status == INSUFFICIENT_STORAGE =>
+                {
                     let (first, second) = batch.split_at(batch.len() / 2);
                     pending.extend([second, first]);
                     continue;
@@ -268,7 +282,7 @@ impl Importer {
         self.find_leases(batch).await?;
         let operation = |(key, record): &Change| {
             let key = BASE64.encode(key.as_bytes());
-            let Some(Record { value, lease, has_lease }) = record else {
+            let Some(Record { value, lease, has_lease, .. }) = record else {
                 return json!({"op": "delete", "key_base64": key});
             };
             let mut operation = json!({

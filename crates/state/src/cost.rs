@@ -1,10 +1,10 @@
-//! Estimates how much work a command causes when it is applied.
+//! Estimates how much work and space a command takes when it is applied.
 
-use bitacora_types::{Key, KeyEntry};
+use bitacora_types::{Key, KeyEntry, Value};
 
 use super::kv::StateView;
-use crate::command::Command;
 use crate::command::txn::{KeyRange, Txn, TxnOp};
+use crate::command::{Command, Expiry};
 
 /// Reading or writing this many bytes costs as much as changing one key.
 pub const BYTES_PER_COST_UNIT: u64 = 4 << 10;
@@ -22,6 +22,26 @@ impl StateView {
             _ => {}
         }
         estimate.units.clamp(1, max.max(1))
+    }
+
+    /// Whether a command would add nothing to this state: each value that it sets replaces one that
+    /// is at least as long.
+    pub fn only_overwrites(&self, command: &Command) -> bool {
+        let grows = |key: &Key, value: &Value| {
+            self.get(key).is_none_or(|old| value_len(old) < value.stored_bytes().len())
+        };
+        match command.without_write_id() {
+            Command::Put { key, value, expiry: Expiry::Never | Expiry::WithLease(_), .. } => {
+                !grows(key, value)
+            }
+            Command::Txn(txn) => !txn.has_op(|op| match op {
+                TxnOp::Put { key, value, .. } | TxnOp::Update { key, value: Some(value), .. } => {
+                    grows(key, value)
+                }
+                op => matches!(op, TxnOp::Add { .. } | TxnOp::Grant { .. }),
+            }),
+            _ => false,
+        }
     }
 }
 

@@ -54,7 +54,7 @@ impl Txn {
     }
 
     /// Whether an operation of either branch matches, nested ones included.
-    pub fn has_op(&self, matches: fn(&TxnOp) -> bool) -> bool {
+    pub fn has_op(&self, matches: impl Fn(&TxnOp) -> bool + Copy) -> bool {
         self.then.iter().chain(&self.otherwise).any(|op| match op {
             TxnOp::Txn(txn) | TxnOp::Branch(txn) => txn.has_op(matches),
             op => matches(op),
