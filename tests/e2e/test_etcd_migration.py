@@ -98,6 +98,18 @@ def test_data_moves_from_etcd_and_back(env, tools_env, etcdctl, tmp_path):
         assert etcdctl.dump(node.url)["kvs"] == before["kvs"]
 
 
+def test_the_database_of_a_stopped_etcd_is_restored(env, etcdctl, tmp_path):
+    with Etcd(tmp_path, env) as etcd:
+        fill(etcdctl, etcd.url, "old")
+        before = etcdctl.dump(etcd.url)
+        etcd.stop()
+    database = tmp_path / "etcd/member/snap/db"
+    bitacora("restore", database, "--skip-hash-check", "--data-dir", tmp_path / "node1")
+    with Node(tmp_path) as node:
+        wait_until_ready(node.url)
+        assert etcdctl.dump(node.url)["kvs"] == before["kvs"]
+
+
 def test_a_snapshot_that_cannot_be_imported_creates_nothing(tools_env, etcdctl, tmp_path):
     with Etcd(tmp_path, tools_env) as etcd:
         etcdctl(etcd.url, "put", "k" * 5000, "v")
