@@ -88,8 +88,7 @@ impl Store {
     /// in a task of its own: if the request is cancelled, the lease must still get its short TTL.
     ///
     /// # Errors
-    /// Those of [`Store::confirm_leadership`], [`Store::write`], [`Store::lock_queue`]
-    /// and [`Store::keep_alive`].
+    /// Those of [`Store::confirm_leadership`] and [`Store::write`].
     pub async fn join_lock_queue(
         &self,
         request: &LockRequest,
@@ -112,12 +111,13 @@ impl Store {
         let then = grant.into_iter().chain([put]).collect();
         let txn = Txn { conditions: vec![is_new], then, ..Txn::default() };
         self.write(&Command::Txn(txn), &options).await?;
-        // If the client's node has died meanwhile, nobody calls `wait_for_lock`.
+        // If the client's node has died meanwhile, nobody calls `wait_for_lock`. Otherwise that
+        // reports the errors of these steps, which must not hide the write.
         if request.ttl_ms.is_some()
-            && queue_position(&self.lock_queue(request.name.as_bytes())?, &key)
-                >= Some(request.slots)
+            && let Ok(lock_queue) = self.lock_queue(request.name.as_bytes())
+            && queue_position(&lock_queue, &key) >= Some(request.slots)
         {
-            self.keep_alive_at_most(request.principal.as_ref(), request.lease, WAITER_TTL)?;
+            let _ = self.keep_alive_at_most(request.principal.as_ref(), request.lease, WAITER_TTL);
         }
         Ok(())
     }

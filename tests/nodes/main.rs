@@ -40,6 +40,7 @@ mod leadership_transfer;
 mod leases;
 mod legacy;
 mod limits;
+mod locks;
 mod login;
 mod lost_entries;
 mod membership;

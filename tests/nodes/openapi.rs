@@ -6,7 +6,7 @@ use crate::support;
 
 use serde_json::Value as Json;
 use support::cluster::{Cluster, Node};
-use support::http::{Request, get};
+use support::http::{Request, get, post};
 
 /// An endpoint of the document.
 struct Operation<'a> {
@@ -74,6 +74,47 @@ fn endpoints_take_the_parameters_that_the_document_describes_and_no_others() {
         let is_described = |name: &str| operation.parameters.contains(&name);
         assert!(accepted.split(", ").all(is_described), "{method} {path} takes {accepted}");
     }
+}
+
+#[test]
+fn no_write_whose_response_is_lost_lacks_an_outcome_or_denies_its_entry() {
+    // The follower must keep its leader, although it hears nothing.
+    let timers = ["--election-timeout-min-ms", "9000", "--election-timeout-max-ms", "10000"];
+    let cluster = Cluster::start(3, &[&timers[..], &["--enable-faults"]].concat());
+    let (leader, follower) =
+        (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.followers()[0]]);
+    let document = leader.send(&get("/openapi.json")).json();
+    let writes = operations(&document).into_iter().filter(|it| {
+        // The legacy API has no outcomes, and a stream has one for each line.
+        it.method != "GET" && !["/v1/faults", "/escribir", "/v1/stream"].contains(&&*it.path)
+    });
+    let mut requests: Vec<_> = writes
+        .filter(|it| !it.path.starts_with("/v3/"))
+        .map(|it| Request::new(&it.method, it.path.replace("node1", "other")).body(it.body))
+        .collect();
+    let leader_key = r#"{"leader":{"key":"aw==","rev":1}}"#;
+    requests.extend([
+        post("/v3/kv/put", r#"{"key":"aw=="}"#),
+        post("/v3/kv/deleterange", r#"{"key":"aw=="}"#),
+        post("/v3/kv/txn", r#"{"success":[{"request_put":{"key":"aw=="}}]}"#),
+        post("/v3/lease/grant", r#"{"TTL":60}"#),
+        post("/v3/lease/revoke", r#"{"ID":1}"#),
+        post("/v3/lock/lock", r#"{"name":"aw=="}"#),
+        post("/v3/lock/unlock", r#"{"key":"aw=="}"#),
+        post("/v3/election/campaign", r#"{"name":"aw=="}"#),
+        post("/v3/election/proclaim", leader_key),
+        post("/v3/election/resign", leader_key),
+    ]);
+    let fault = r#"{"kind":"disconnect","direction":"in","for":"5m"}"#;
+    follower.send(&post("/v1/faults", fault)).expect_status(200);
+    let check = |request: &Request| {
+        let error = follower.send(request);
+        // Only an invalid request was not sent to the leader.
+        let outcome = if error.status == 400 { "not_applied" } else { "unknown" };
+        let has_outcome = error.text().contains(&format!(r#""outcome":"{outcome}""#));
+        assert!(has_outcome, "{} {}: {error}", request.method, request.target);
+    };
+    std::thread::scope(|scope| requests.iter().for_each(|it| drop(scope.spawn(|| check(it)))));
 }
 
 #[test]

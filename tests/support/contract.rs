@@ -1,5 +1,5 @@
 //! Checks that `GET /openapi.json` describes every response that a test receives: its status, error
-//! code, media type and headers.
+//! code, media type and headers. Also checks that each failed write has an outcome.
 
 use std::sync::LazyLock;
 
@@ -79,6 +79,9 @@ pub fn assert_documented(request: &Request, response: &Response) {
         let codes =
             &documented["content"][media]["schema"]["allOf"][1]["properties"]["code"]["enum"];
         assert!(codes.as_array().unwrap().iter().any(|one| one == code), "{code}, {what}");
+        let is_read = ["GET", "HEAD"].contains(&request.method.as_str());
+        let has_outcome = || response.body.is_empty() || response.field("outcome").is_string();
+        assert!(is_read || has_outcome(), "no outcome, {what}");
     }
     let headers = documented["headers"].as_object().unwrap();
     for (name, _) in &response.headers {

@@ -70,7 +70,9 @@ impl State {
         let mut state = Self::new();
         state.start_new_cluster(Position { term: Term::new(1), index: revision });
         snapshot::insert_ascending(&mut state.current, entries.into_iter());
-        let source = ChangeSource { index: revision, wall_unix_ms: 0, owner: Owner::default() };
+        // The index of a grant is unknown. A lock ignores keys that are older than their lease.
+        let source =
+            ChangeSource { index: Index::default(), wall_unix_ms: 0, owner: Owner::default() };
         for (id, ttl_ms) in ttls_ms {
             state.current.leases.grant(*id, Lease::new(source, *ttl_ms));
         }

@@ -27,7 +27,7 @@ use super::names::{
 use super::request_trace::trace_context;
 use super::route::{self, Retry, Routing};
 use crate::api::App;
-use crate::store::{ErrorCode, Member, Role, StoreError, WriteOutcome};
+use crate::store::{ErrorCode, Member, Role, StoreError, WriteOutcome, is_definitive_status};
 
 /// The leader gets a tenth less time than is left, within these limits, so that its response can
 /// arrive in time.
@@ -84,13 +84,19 @@ impl<'a> Request<'a> {
     }
 
     fn routing(&self) -> Routing<'_> {
-        let may_retry = self.is_idempotent || self.method.is_safe();
+        let retry = if self.method.is_safe() {
+            Retry::Idempotent
+        } else if self.is_idempotent {
+            Retry::IdempotentWrite
+        } else {
+            Retry::Never(LOST_CHANGE_ADVICE)
+        };
         Routing {
             deadline: self.deadline,
             budget: &self.budget,
             redirect: (!self.may_forward).then_some(self.uri),
             is_forwarded: self.headers.contains_key(FORWARDED_BY),
-            retry: if may_retry { Retry::Idempotent } else { Retry::Never(LOST_CHANGE_ADVICE) },
+            retry,
             bytes: (!self.is_lock_wait).then_some(self.body.len()),
         }
     }
@@ -213,7 +219,10 @@ pub(super) async fn send_as_tenant(
     let response = app.proxy.send(&leader.url, request, timeout).await.map_err(SendError::Peer)?;
     let code = response.headers.get(ERROR_CODE).and_then(|code| code.to_str().ok());
     match code.and_then(ErrorCode::from_name) {
-        Some(code) if route::is_not_leader(code) => Err(StoreError::NoLeader.into()),
+        Some(code) if route::is_not_leader(code) => {
+            let error = ApiError::from_problem_json(&response.body);
+            Err(error.unwrap_or_else(|| StoreError::NoLeader.into()).into())
+        }
         Some(ErrorCode::NoSuchRoute | ErrorCode::MethodNotAllowed) => {
             let old = vec![leader.name.clone()];
             Err(StoreError::NotUpgraded { old, unknown: Vec::new() }.into())
@@ -254,7 +263,10 @@ async fn send(
     let sent = send_as_tenant(app, &leader, (forwarded, &request.budget), request.deadline).await;
     let response = sent.inspect_err(SendError::annotate_span)?;
     Span::current().set_attribute("http.response.status_code", u64::from(response.status));
-    Ok(relay_response(response))
+    // The leader's outcome does not cover earlier attempts.
+    let has_outcome = request.is_lock_wait && !is_definitive_status(response.status);
+    let error = has_outcome.then(|| ApiError::from_problem_json(&response.body)).flatten();
+    error.map_or_else(|| Ok(relay_response(response)), |error| Err(error.into()))
 }
 
 /// The path and query, with the time that is left as `timeout=`.

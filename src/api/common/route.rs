@@ -30,7 +30,7 @@ const REROUTE_DELAY: Duration = Duration::from_millis(2);
 /// The work of sending a request, besides its body.
 const FORWARD_COST: u64 = 4;
 
-/// Errors of a node that does not lead. The node has then changed nothing.
+/// Errors of a node that does not lead. It has then changed nothing, or only enqueued a waiter.
 const NOT_LEADER_CODES: &[ErrorCode] = &[
     ErrorCode::NoLeader,
     ErrorCode::NotLeader,
@@ -47,7 +47,7 @@ pub(crate) enum Retry {
     /// Yes: it changes nothing, or the same each time.
     Idempotent,
     /// Yes, and only a definitive response says what became of the first attempt.
-    WithWriteId,
+    IdempotentWrite,
 }
 
 /// How a request may reach the leader.
@@ -170,9 +170,12 @@ impl Attempts<'_> {
             match sent {
                 Ok(response) => return Ok(Some(response)),
                 Err(SendError::Api(error)) if is_served => return Err(error),
-                Err(SendError::Api(_) | SendError::Peer(PeerError::Unreachable(_))) => {}
+                Err(SendError::Api(error)) => {
+                    self.may_be_applied |= error.write_outcome() == Some(WriteOutcome::Unknown);
+                }
+                Err(SendError::Peer(PeerError::Unreachable(_))) => {}
                 Err(SendError::Peer(PeerError::Broken(_))) if routing.may_retry() => {
-                    self.may_be_applied |= routing.retry == Retry::WithWriteId;
+                    self.may_be_applied |= routing.retry == Retry::IdempotentWrite;
                 }
                 Err(SendError::Peer(error)) => {
                     return Err(lost_response_error(routing.retry, &leader, &error));
@@ -208,7 +211,7 @@ impl Attempts<'_> {
         let moved = store.wait_for_leader_change(leadership, routing.deadline);
         match unless_leader_changes(sending.as_mut(), moved).await {
             None if routing.may_retry() => {
-                self.may_be_applied |= routing.retry == Retry::WithWriteId;
+                self.may_be_applied |= routing.retry == Retry::IdempotentWrite;
                 Ok(None)
             }
             None => {
@@ -262,7 +265,7 @@ fn redirect_error(app: &App, leader: &Member, uri: &Uri) -> ApiError {
 fn lost_response_error(retry: Retry, leader: &Member, error: &PeerError) -> ApiError {
     let next = match retry {
         Retry::Never(advice) => advice,
-        Retry::Idempotent | Retry::WithWriteId => "It is safe to send the request again",
+        Retry::Idempotent | Retry::IdempotentWrite => "It is safe to send the request again",
     };
     let detail = format!(
         "the request was sent to the leader at {}, but the response was lost: {error}. {next}",

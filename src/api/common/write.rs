@@ -31,7 +31,7 @@ pub(crate) async fn submit(
 ) -> Result<Receipt, ApiError> {
     let id = if let Command::Idempotent { id, .. } = command { Some(id) } else { None };
     let routing = Routing::new(options.deadline, &options.budget, bytes);
-    let retry = if id.is_some() { Retry::WithWriteId } else { routing.retry };
+    let retry = if id.is_some() { Retry::IdempotentWrite } else { routing.retry };
     let written = propose(app, command, options, &Routing { redirect, retry, ..routing }).await;
     let written = written.map_err(|error| error.with_status_link(id));
     let receipt = written.inspect_err(|error| log_failure(app, command, error.code()))?;

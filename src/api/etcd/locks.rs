@@ -4,15 +4,17 @@
 //! keeps waiting when the leader changes.
 //!
 //! # Invariants
-//! - EK1 A client that stops waiting leaves the queue, if its node can still write.
+//! - EK1 A client that stops waiting leaves the queue, as soon as its node can write.
 //! - EK2 A call that fails never releases a lock that an earlier or a later call has acquired.
 
 use std::convert::Infallible;
 use std::pin::pin;
 
 use bitacora_admission::Class;
+use bitacora_state::command::{Command, Outcome, Principal};
 use bitacora_tasks::OnError;
-use bitacora_types::{Index, Right};
+use bitacora_telemetry::metrics::WriteOp;
+use bitacora_types::{Index, Key, KeyEntry, Right, TokenId, WriteId};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::Instrument as _;
@@ -20,18 +22,23 @@ use tracing::Instrument as _;
 use super::call::{Call, header};
 use super::errors::{NO_LEADER, SESSION_EXPIRED, STOPPED};
 use super::method::Method;
-use super::proto::response_op::Response::ResponseRange;
 use super::proto::{
     CampaignRequest, DeleteRangeRequest, HeaderResponse, KeyValue, LeaseGrantRequest, LockResponse,
     UnlockRequest,
 };
 use super::reply::Reply;
 use super::status::Status;
+use super::translate::locks::dequeue_command;
 use super::translate::range;
 use super::{kv, leases};
+use crate::api::common::error::ApiError;
 use crate::api::common::feed::{MAX_STALENESS_DEFAULT, wait_until_stale};
-use crate::api::common::lock::{SHUTDOWN_GRACE, acquire_waiter_permit};
-use crate::store::{WriteOutcome, lock_key_range};
+use crate::api::common::lock::{
+    acquire_waiter_permit, cleanup_deadline, propose_cleanup, retry_cleanup,
+};
+use crate::api::common::route::{Retry, Routing};
+use crate::api::common::write;
+use crate::store::{Receipt, WriteOptions, WriteOutcome, lock_key_range};
 
 /// The TTL of the lease for a client that names none. Nobody keeps this lease alive.
 const DEFAULT_TTL_S: i64 = 60;
@@ -74,7 +81,7 @@ pub(super) async fn acquire(mut call: Call, request: CampaignRequest) -> Result<
         Ok::<(), Infallible>(())
     };
     tasks.spawn("lock-waiter", OnError::Log, waiter.in_current_span());
-    result.await.unwrap_or_else(|_| Err(STOPPED.into()))
+    result.await.unwrap_or_else(|_| Err(Status::from(STOPPED).with_outcome(WriteOutcome::Unknown)))
 }
 
 async fn enqueue_and_wait(
@@ -82,97 +89,152 @@ async fn enqueue_and_wait(
     request: CampaignRequest,
     mut result: oneshot::Sender<Result<KeyValue, Status>>,
 ) {
-    let name = request.name.clone();
-    let own_key = match enqueue(call, request).await {
-        Ok(own_key) => own_key,
+    let (waiter, put) = match Waiter::new(call, request).await {
+        Ok(prepared) => prepared,
         Err(error) => return drop(result.send(Err(error))),
     };
-    let stop = call.app.tasks.stop_token();
-    // All branches are cancel-safe.
-    let acquired = tokio::select! {
-        biased;
-        () = result.closed() => Err(STOPPED.into()),
-        acquired = wait_until_first(call, &name, &own_key) => acquired,
-        error = call.access.wait_until_invalid(&call.app) => Err(error.into()),
-        () = wait_until_stale(&call.app, MAX_STALENESS_DEFAULT) => Err(NO_LEADER.into()),
-        () = stop.wait_until_requested() => Err(STOPPED.into()),
-    };
-    if let Err(error) = acquired {
-        dequeue(call, &name, &own_key).await;
-        return drop(result.send(Err(error)));
-    }
-    if result.send(Ok(own_key.clone())).is_err() {
-        dequeue(call, &name, &own_key).await;
-    }
-}
-
-/// Returns the client's key.
-async fn enqueue(call: &Call, mut request: CampaignRequest) -> Result<KeyValue, Status> {
-    if request.lease == 0 {
-        let grant = LeaseGrantRequest { ttl: DEFAULT_TTL_S, id: 0 };
-        request.lease = call.invoke_handler(Method::LeaseGrant, leases::grant, grant).await?.id;
-    }
-    let attempt = || call.invoke_handler(Method::Txn, kv::txn, request.enqueue_txn());
-    let mut txn = match attempt().await {
-        // The key may be queued now, and then it must not stay there without its client (EK1).
-        Err(error) if error.cause.write_outcome() == Some(WriteOutcome::Unknown) => {
-            attempt().await.map_err(|_| error)?
+    let (receipt, acquired) = match waiter.enqueue(put).await {
+        Ok(receipt) => {
+            let acquired = waiter.wait(receipt.position.index, result.closed()).await;
+            (Some(receipt), acquired)
         }
-        result => result?,
-    };
-    match txn.responses.pop().and_then(|last| last.response) {
-        Some(ResponseRange(mut range)) => Ok(range.kvs.pop().ok_or(SESSION_EXPIRED)?),
-        _ => Err(SESSION_EXPIRED.into()),
-    }
-}
-
-async fn wait_until_first(call: &Call, name: &[u8], own_key: &KeyValue) -> Result<(), Status> {
-    let (store, set) = (&call.app.store, Some(index(own_key.mod_revision)));
-    store
-        .watch_applied()
-        .wait_for(|applied| *applied >= set)
-        .await
-        .map(drop)
-        .map_err(|_| STOPPED)?;
-    // This node may be behind, and the key may have expired since.
-    let is_first = store.wait_until_first_in_queue(name, index(own_key.create_revision)).await?;
-    // Other waiters must not keep the client from taking its turn.
-    let mut call = call.clone();
-    call.budget = call.budget.with_class(Class::Critical);
-    let is_first = is_first
-        && call.invoke_handler(Method::Txn, kv::txn, own_key.still_queued_txn()).await?.succeeded;
-    if is_first { Ok(()) } else { Err(SESSION_EXPIRED.into()) }
-}
-
-/// If this fails, the key expires with its lease.
-async fn dequeue(call: &Call, name: &[u8], own_key: &KeyValue) -> Option<()> {
-    let (store, is_stopping) = (&call.app.store, call.app.tasks.stop_token().is_requested());
-    let timeout = if is_stopping { SHUTDOWN_GRACE } else { call.app.config.limits.request_timeout };
-    let deadline = Instant::now() + timeout;
-    let txn = |mut call: Call, request| {
-        (call.deadline, call.budget) = (deadline, call.budget.with_class(Class::Critical));
-        kv::txn(call, request)
-    };
-    // Another call may have the lock with an older key, unless a client is still ahead (EK2).
-    let is_new = own_key.create_revision == own_key.mod_revision;
-    let mut ahead = None;
-    let mut seen_revision = own_key.mod_revision;
-    while Instant::now() < deadline {
-        if !is_new {
-            store.wait_until_applied(index(seen_revision), deadline).await.ok()?;
-            let queue = store.lock_queue(name).ok()?;
-            let mut queue = queue.iter().map(|(key, entry)| range::to_key_value(key, entry, true));
-            ahead = queue.next();
-            queue.find(|other| other == own_key)?;
+        Err(error) if error.write_outcome() == Some(WriteOutcome::Unknown) => {
+            (None, Err(error.into()))
         }
-        let result =
-            call.invoke_handler(Method::Txn, txn, own_key.dequeue_txn(ahead.as_ref())).await;
-        // The client that was ahead may have left meanwhile.
-        seen_revision = result.ok().filter(|txn| !txn.succeeded && !is_new)?.header?.revision;
+        Err(error) => return drop(result.send(Err(error.into()))),
+    };
+    let failure = match acquired {
+        Ok(own_key) => match result.send(Ok(own_key)) {
+            Ok(()) => return,
+            Err(_) => None,
+        },
+        Err(error) => Some((error, result)),
+    };
+    let dequeue = || Box::pin(waiter.dequeue(receipt.as_ref()));
+    let outcome = dequeue().await.ok();
+    if let Some((error, result)) = failure {
+        drop(result.send(Err(error.with_outcome(outcome.unwrap_or(WriteOutcome::Unknown)))));
     }
-    None
+    if outcome.is_none() {
+        retry_cleanup(&call.app, dequeue).await;
+    }
 }
 
-fn index(revision: i64) -> Index {
-    range::revision_index(revision).unwrap_or_default()
+/// One call that waits for a lock.
+struct Waiter<'a> {
+    call: &'a Call,
+    name: Vec<u8>,
+    key: Key,
+    /// The id of the put of `key`. If its response is lost, the id tells it from the puts of other
+    /// calls (EK2).
+    write_id: WriteId,
+}
+
+impl<'a> Waiter<'a> {
+    /// Also returns the command that sets the key.
+    async fn new(call: &'a Call, mut request: CampaignRequest) -> Result<(Self, Command), Status> {
+        if request.lease == 0 {
+            let grant = LeaseGrantRequest { ttl: DEFAULT_TTL_S, id: 0 };
+            request.lease = call.invoke_handler(Method::LeaseGrant, leases::grant, grant).await?.id;
+        }
+        let write_id = format!("lock-{}", call.app.store.new_lease_id());
+        let write_id: WriteId = write_id.parse().map_err(ApiError::from)?;
+        let (key, put) = request.enqueue_command().map_err(ApiError::from)?;
+        let put = put.with_write_id(Some(write_id.clone()));
+        Ok((Self { call, name: request.name, key, write_id }, put))
+    }
+
+    async fn enqueue(&self, put: Command) -> Result<Receipt, ApiError> {
+        let Call { app, budget, access, trace, .. } = self.call;
+        let (principal, deadline) =
+            (access.principal(), Instant::now() + app.config.limits.request_timeout);
+        let options =
+            WriteOptions { budget: budget.clone(), principal, acks: None, trace: *trace, deadline };
+        let routing =
+            Routing { retry: Retry::IdempotentWrite, ..Routing::new(deadline, budget, 0) };
+        let count = write::start_outcome_recorder(app, WriteOp::Write, *trace);
+        count(Box::pin(write::propose(app, &put, &options, &routing)).await)
+    }
+
+    /// Waits until the key that was set at `set_at` holds the lock, or the call must end.
+    async fn wait(
+        &self,
+        set_at: Index,
+        disconnected: impl Future<Output = ()>,
+    ) -> Result<KeyValue, Status> {
+        let Call { app, access, .. } = self.call;
+        let stop = app.tasks.stop_token();
+        // All branches are cancel-safe.
+        tokio::select! {
+            biased;
+            () = disconnected => Err(STOPPED.into()),
+            acquired = self.wait_until_first(set_at) => acquired,
+            error = access.wait_until_invalid(app) => Err(error.into()),
+            () = wait_until_stale(app, MAX_STALENESS_DEFAULT) => Err(NO_LEADER.into()),
+            () = stop.wait_until_requested() => Err(STOPPED.into()),
+        }
+    }
+
+    async fn wait_until_first(&self, set_at: Index) -> Result<KeyValue, Status> {
+        let store = &self.call.app.store;
+        let is_applied = |applied: &Option<Index>| *applied >= Some(set_at);
+        store.watch_applied().wait_for(is_applied).await.map(drop).map_err(|_| STOPPED)?;
+        let entry = self.entry().filter(|entry| entry.metadata().create_index <= set_at);
+        let (created, own_key) = entry
+            .map(|it| (it.metadata().create_index, range::to_key_value(&self.key, &it, true)))
+            .ok_or(SESSION_EXPIRED)?;
+        let is_first = store.wait_until_first_in_queue(&self.name, created).await?;
+        // Other waiters must not keep the client from taking its turn.
+        let mut call = self.call.clone();
+        call.budget = call.budget.with_class(Class::Critical);
+        // This node may be behind, and the key may have expired since.
+        let is_first = is_first
+            && call
+                .invoke_handler(Method::Txn, kv::txn, own_key.still_queued_txn())
+                .await?
+                .succeeded;
+        if is_first { Ok(own_key) } else { Err(SESSION_EXPIRED.into()) }
+    }
+
+    fn entry(&self) -> Option<KeyEntry> {
+        self.call.app.store.with_state(|state| state.get(&self.key).cloned())
+    }
+
+    /// Takes the key out of the queue. `put` is `None` if its outcome is unknown. Returns the
+    /// outcome of the call: unknown if the key stays for an earlier call.
+    async fn dequeue(&self, put: Option<&Receipt>) -> Result<WriteOutcome, ApiError> {
+        let Call { app, budget, access, .. } = self.call;
+        let deadline = cleanup_deadline(app);
+        let Receipt { position, outcome, .. } = if let Some(put) = put {
+            put.clone()
+        } else {
+            // The id belongs to the client's name.
+            let owner = access.principal().map(|it| Principal { token: TokenId::ADMIN, ..it });
+            let cancel = Command::Cancel { id: self.write_id.clone() };
+            propose_cleanup(app, budget, &cancel, owner, deadline).await?
+        };
+        let Outcome::Put { previous } = outcome else { return Ok(WriteOutcome::NotApplied) };
+        let (set_at, mut seen) = (position.index, position.index);
+        loop {
+            // An earlier call may have the lock with this key, unless a client is still ahead (EK2).
+            let mut ahead = None;
+            if previous.is_some() {
+                app.store.wait_until_applied(seen, deadline).await?;
+                if self.entry().is_none_or(|entry| entry.metadata().modify_index != set_at) {
+                    return Ok(WriteOutcome::NotApplied);
+                }
+                let queue = app.store.lock_queue(&self.name)?;
+                if !queue.iter().skip(1).any(|(key, _)| *key == self.key) {
+                    return Ok(WriteOutcome::Unknown);
+                }
+                ahead = queue.into_iter().next();
+            }
+            let leave = dequeue_command(&self.key, set_at, ahead.as_ref());
+            seen = propose_cleanup(app, budget, &leave, None, deadline).await?.position.index;
+            // Otherwise the client that was ahead may have left meanwhile.
+            if ahead.is_none() {
+                return Ok(WriteOutcome::NotApplied);
+            }
+        }
+    }
 }

@@ -62,14 +62,17 @@ impl Status {
 
     /// Applies the rules for the errors of this kind of method.
     pub(super) fn for_method(self, method: Method) -> Self {
-        match (method.spec().kind, self.code) {
-            (ResultKind::Write, _) => Self { cause: self.cause.with_default_outcome(), ..self },
+        let code = match (method.spec().kind, self.code) {
             // etcd's lock and election services have one code for all invalid requests.
-            (ResultKind::Recipe, Code::InvalidArgument | Code::NotFound) => {
-                Self { code: Code::Unknown, ..self }
-            }
-            _ => self,
-        }
+            (ResultKind::Recipe, Code::InvalidArgument | Code::NotFound) => Code::Unknown,
+            (ResultKind::Recipe | ResultKind::Write, code) => code,
+            (ResultKind::Read | ResultKind::Stream, _) => return self,
+        };
+        Self { code, cause: self.cause.with_default_outcome(), ..self }
+    }
+
+    pub(super) fn with_outcome(self, outcome: WriteOutcome) -> Self {
+        Self { cause: self.cause.with_outcome(outcome), ..self }
     }
 
     /// Marks an error that occurs after the write was applied. Clients do not retry this code,

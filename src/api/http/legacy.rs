@@ -53,7 +53,7 @@ pub(crate) async fn write(State(app): State<App>, request: Request) -> Response 
     let build = |_: &Parts, body, _: &mut Params| put::parse_pairs(&body).map(Command::put_all);
     match put::perform_write(&app, kind, request, build).await {
         Ok(_) => axum::Json(LegacySuccess { success: WRITTEN_MESSAGE }).into_response(),
-        Err(error) => error_response(&error.with_default_outcome()),
+        Err(error) => error_response(&error),
     }
 }
 

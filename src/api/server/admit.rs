@@ -110,12 +110,14 @@ fn tenant(access: &Access, request: &Request) -> Tenant {
     }
 }
 
-fn charge_response(budget: &Budget, response: Response) -> Result<Response, Exhausted> {
+fn charge_response(budget: &Budget, mut response: Response) -> Result<Response, Exhausted> {
     let reserved = match response.body().size_hint().exact() {
         Some(..=SMALL_RESPONSE_BYTES) => return Ok(response),
         Some(length) => Some(budget.acquire(usize::try_from(length).unwrap_or(usize::MAX))?),
         None => None,
     };
+    // For an error that `routes` encodes again. It may have the results of a transaction.
+    response.extensions_mut().insert(budget.clone());
     // A stream does its work while it is sent.
     let (scheduled, budget) = (budget.scheduled().filter(|_| reserved.is_none()), budget.clone());
     Ok(response.map(|body| Body::new(ChargedBody { body, budget, scheduled, reserved })))

@@ -27,6 +27,7 @@ use super::endpoints::ENDPOINTS;
 use super::origin;
 use crate::api::common::auth::access::Permission::{Authenticated, Public};
 use crate::api::common::auth::access::{Access, Permission};
+use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::names::{
     ERROR_CODE, ETCD_PREFIX, KV_PREFIX, LEGACY_REPLICATE_PATH, PROPOSE_PATH, TERM,
@@ -173,7 +174,8 @@ async fn method_not_allowed(method: Method, uri: Uri) -> ApiError {
 }
 
 /// Serves every request: authenticates, admits, counts, times and traces it, catches a panic
-/// of its handler, and adds the names of this node and the leader.
+/// of its handler, and adds the outcome of a failed write, and the names of this node and the
+/// leader.
 async fn serve(
     app: App,
     route: &'static str,
@@ -223,7 +225,10 @@ async fn serve(
         }
     };
     let response = AssertUnwindSafe(respond).catch_unwind().instrument(traced.span.clone()).await;
-    let mut response = response.unwrap_or_else(|_| panic_error(&method).into_response());
+    let mut response = response.unwrap_or_else(|_| panic_error().into_response());
+    if !method.is_safe() {
+        amend_error(&mut response, ApiError::with_default_outcome);
+    }
     if is_etcd {
         response = etcd::to_etcd_error(response, encoding);
     }
@@ -262,12 +267,11 @@ async fn check_request(
     refused.or_else(|| forward::check_addressee(app, request.headers()).err())
 }
 
-/// The error for a request whose handler has panicked. A write may have been proposed before.
-fn panic_error(method: &Method) -> ApiError {
+/// The error for a request whose handler has panicked.
+fn panic_error() -> ApiError {
     let detail = "this request has hit a bug in bitacora, and the node continues; please report \
                   the panic that the node has logged";
-    let error = ApiError::new(ErrorCode::Internal, detail);
-    if method.is_safe() { error } else { error.with_default_outcome() }
+    ApiError::new(ErrorCode::Internal, detail)
 }
 
 /// Whether the response needs no headers with the names of nodes. The leader does not read them in
@@ -299,13 +303,19 @@ fn add_node_headers(app: &App, trace: Option<TraceId>, response: &mut Response) 
         headers.insert(LEADER, leader);
     }
     headers.entry(TERM).or_insert_with(|| status.term.get().into());
-    if let Some(error) = response.extensions_mut().remove::<ApiError>() {
-        let error = error.with_extensions(|it| {
+    amend_error(response, |error| {
+        error.with_extensions(|it| {
             it.node = Some(app.node_info.name.clone());
             it.leader = Some(leader.cloned());
             it.trace_id = trace.map(|trace| trace.to_string());
-        });
-        *response.body_mut() = error.to_problem_json().into();
-        response.extensions_mut().insert(error);
-    }
+        })
+    });
+}
+
+/// Changes the problem document of a response, if it has one.
+fn amend_error(response: &mut Response, change: impl FnOnce(ApiError) -> ApiError) {
+    let Some(error) = response.extensions_mut().remove().map(change) else { return };
+    let budget = request_budget(response.extensions());
+    *response.body_mut() = budget.hold(error.to_problem_json().into()).into();
+    response.extensions_mut().insert(error);
 }

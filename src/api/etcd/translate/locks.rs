@@ -1,36 +1,47 @@
 //! Locks and elections as transactions. A client is queued with the key `NAME/LEASE`.
 
+use bitacora_state::command::txn::{Condition, Field, Operand, Relation, Txn, TxnOp};
+use bitacora_state::command::{Command, Expiry, Precondition};
+use bitacora_types::{Index, Key, KeyEntry, ValidationError, Value};
+
+use super::range::to_lease_id;
 use crate::api::etcd::proto::compare::CompareTarget;
-use crate::api::etcd::proto::request_op::Request::{RequestDeleteRange, RequestPut, RequestRange};
+use crate::api::etcd::proto::request_op::Request::{RequestDeleteRange, RequestPut};
 use crate::api::etcd::proto::{
-    CampaignRequest, Compare, DeleteRangeRequest, KeyValue, LeaderKey, PutRequest, RangeRequest,
-    RequestOp, TxnRequest,
+    CampaignRequest, Compare, DeleteRangeRequest, KeyValue, LeaderKey, PutRequest, RequestOp,
+    TxnRequest,
 };
 
 impl CampaignRequest {
-    /// Sets the client's key and reads it. A key that is queued already keeps its position.
-    pub(crate) fn enqueue_txn(&self) -> TxnRequest {
+    /// The client's key, and its put. A key that is queued already keeps its position.
+    pub(crate) fn enqueue_command(&self) -> Result<(Key, Command), ValidationError> {
         let (sign, id) = (if self.lease < 0 { "-" } else { "" }, self.lease.unsigned_abs());
-        let key = [&self.name, format!("/{sign}{id:x}").as_bytes()].concat();
-        let range = RangeRequest { key: key.clone(), keys_only: true, ..RangeRequest::default() };
-        let read = RequestOp { request: Some(RequestRange(range)) };
-        let success = vec![put(key, self.value.clone(), self.lease), read];
-        TxnRequest { success, ..TxnRequest::default() }
+        let key = Key::new([&self.name, format!("/{sign}{id:x}").as_bytes()].concat())?;
+        let (value, precondition) = (Value::new(&self.value)?, Precondition::None);
+        let expiry = to_lease_id(self.lease).map_or(Expiry::Never, Expiry::WithLease);
+        Ok((key.clone(), Command::Put { key, value, precondition, expiry }))
     }
 }
 
-impl KeyValue {
-    /// Takes this key out of its queue, unless it was set again: the client may have called another
-    /// node, and have the lock now. With `ahead`, only while that key is still queued.
-    pub(crate) fn dequeue_txn(&self, ahead: Option<&Self>) -> TxnRequest {
-        let (target, key, mod_revision) =
-            (CompareTarget::Mod.into(), self.key.clone(), self.mod_revision);
-        let is_unchanged = Compare { target, key, mod_revision, ..Compare::default() };
-        let mut leave = conditional_txn(is_unchanged, delete(&self.key));
-        leave.compare.extend(ahead.map(|ahead| is_queued(&ahead.key, ahead.create_revision)));
-        leave
-    }
+/// Takes a key out of its queue, unless it was set again after `set_at`: the client may have called
+/// another node, and have the lock now. With `ahead`, only while that key is still queued.
+pub(crate) fn dequeue_command(
+    key: &Key,
+    set_at: Index,
+    ahead: Option<&(Key, KeyEntry)>,
+) -> Command {
+    let has = |key: &Key, field, index: Index| Condition {
+        keys: key.into(),
+        relation: Relation::Equal,
+        operand: Operand::Number(field, index.get()),
+    };
+    let mut conditions = vec![has(key, Field::ModifyIndex, set_at)];
+    conditions
+        .extend(ahead.map(|(key, it)| has(key, Field::CreateIndex, it.metadata().create_index)));
+    Command::Txn(Txn { conditions, ..vec![TxnOp::Delete { keys: key.into() }].into() })
+}
 
+impl KeyValue {
     /// Succeeds if this key is still queued.
     pub(crate) fn still_queued_txn(&self) -> TxnRequest {
         TxnRequest {

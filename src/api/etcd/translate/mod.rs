@@ -2,6 +2,6 @@
 //!
 //! A revision is the index of the last log entry that changed a key.
 
-mod locks;
+pub(super) mod locks;
 pub(super) mod range;
 pub(super) mod txn;

@@ -61,7 +61,7 @@ pub(crate) async fn remove(
     (State(app), Path(name), request): MemberPath,
 ) -> Result<Response, ApiError> {
     let build = |_: &Bytes| Ok(MembershipChange::Remove { name: name.parse()? });
-    change(&app, request, build).await.map_err(ApiError::with_default_outcome)
+    change(&app, request, build).await
 }
 
 /// `POST /v1/cluster/members/{name}/promote`.
@@ -69,7 +69,7 @@ pub(crate) async fn promote(
     (State(app), Path(name), request): MemberPath,
 ) -> Result<Response, ApiError> {
     let build = |_: &Bytes| Ok(MembershipChange::Promote { name: name.parse()? });
-    change(&app, request, build).await.map_err(ApiError::with_default_outcome)
+    change(&app, request, build).await
 }
 
 #[derive(Deserialize)]
@@ -86,7 +86,7 @@ pub(crate) async fn replace(
         let ReplaceRequest { with } = body::parse_json_object(body, r#"{"with":"node4"}"#)?;
         Ok(MembershipChange::Replace { old: name.parse()?, new: with.parse()? })
     };
-    change(&app, request, build).await.map_err(ApiError::with_default_outcome)
+    change(&app, request, build).await
 }
 
 #[derive(Deserialize)]
@@ -99,10 +99,7 @@ struct AddRequest {
 
 /// `POST /v1/cluster/members` with `{"url":"http://host4:5000"}`.
 pub(crate) async fn add(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    perform_add(&app, request).await.map_err(ApiError::with_default_outcome)
-}
-
-async fn perform_add(app: &App, request: Request) -> Result<Response, ApiError> {
+    let app = &app;
     let (head, options, body) = read_request(app, request).await?;
     let AddRequest { url, learner } =
         body::parse_json_object(&body, r#"{"url":"http://host4:5000"}"#)?;
@@ -134,10 +131,7 @@ pub(crate) async fn transfer_leadership(
     State(app): State<App>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    perform_transfer(&app, request).await.map_err(ApiError::with_default_outcome)
-}
-
-async fn perform_transfer(app: &App, request: Request) -> Result<Response, ApiError> {
+    let app = &app;
     let (head, options, body) = read_request(app, request).await?;
     let to = if body.is_empty() {
         TransferRequest::default()

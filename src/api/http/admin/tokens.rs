@@ -135,13 +135,9 @@ pub(crate) struct RevokedToken {
     index: u64,
 }
 
-/// `POST /v1/tokens`.
+/// `POST /v1/tokens`. Only the leader knows the time on which a majority agrees.
 pub(crate) async fn create(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    create_on_leader(&app, request).await.map_err(ApiError::with_default_outcome)
-}
-
-/// Only the leader knows the time on which a majority agrees.
-async fn create_on_leader(app: &App, request: Request) -> Result<Response, ApiError> {
+    let app = &app;
     let (head, body) = request.into_parts();
     params::refuse_precondition(&head.headers)?;
     let why = "not possible here: a token is shown only once. If the response is lost, revoke the \
@@ -283,7 +279,7 @@ pub(crate) async fn revoke(State(app): State<App>, request: Request) -> Result<R
 pub(crate) async fn renew(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
     let request = ChangeRequest::read(&app, request).await?;
     let RenewRequest { ttl } = request.parse_body()?;
-    let ttl_ms = parse_ttl_ms(ttl).map_err(ApiError::with_default_outcome)?;
+    let ttl_ms = parse_ttl_ms(ttl)?;
     let plan = || {
         let (id, token) = app.store.newest_token(&request.name)?;
         let expiry = app.store.token_expiry(ttl_ms.unwrap_or(token.expiry.ttl_ms));
@@ -297,9 +293,8 @@ pub(crate) async fn renew(State(app): State<App>, request: Request) -> Result<Re
 pub(crate) async fn rotate(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
     let request = ChangeRequest::read(&app, request).await?;
     let RotateRequest { ttl, grace } = request.parse_body()?;
-    let ttl_ms = parse_ttl_ms(ttl).map_err(ApiError::with_default_outcome)?;
-    let grace = grace.map_or(Ok(GRACE_DEFAULT), |grace| parse_duration(&grace));
-    let grace = grace.map_err(|error| ApiError::from(error).with_default_outcome())?;
+    let ttl_ms = parse_ttl_ms(ttl)?;
+    let grace = grace.map_or(Ok(GRACE_DEFAULT), |grace| parse_duration(&grace))?;
     let plan = || {
         let (old, token) = app.store.newest_token(&request.name)?;
         let ttl_ms = ttl_ms.unwrap_or(token.expiry.ttl_ms);
@@ -322,21 +317,18 @@ struct ChangeRequest {
 impl ChangeRequest {
     async fn read(app: &App, request: Request) -> Result<Self, ApiError> {
         let (head, body) = request.into_parts();
-        let read = async {
-            let mut segments = head.uri.path().trim_start_matches(TOKENS_PREFIX).split('/');
-            let name = percent_decode_str(segments.next().unwrap_or_default());
-            let name = name.decode_utf8_lossy().parse()?;
-            let why = "not possible here: if the response is lost, GET /v1/tokens shows whether \
+        let mut segments = head.uri.path().trim_start_matches(TOKENS_PREFIX).split('/');
+        let name = percent_decode_str(segments.next().unwrap_or_default());
+        let name = name.decode_utf8_lossy().parse()?;
+        let why = "not possible here: if the response is lost, GET /v1/tokens shows whether \
                        the token has changed";
-            params::refuse_idempotency_key(&head.headers, why)?;
-            let mut params = Params::parse(&head.uri)?;
-            let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
-            let may_forward = params.flag("forward", true)?;
-            params.refuse_unknown(leases::LEADER_READ_PARAMS)?;
-            let body = body::read(body, &head, app, deadline).await?;
-            Ok(Self { head, body, name, deadline, may_forward })
-        };
-        read.await.map_err(ApiError::with_default_outcome)
+        params::refuse_idempotency_key(&head.headers, why)?;
+        let mut params = Params::parse(&head.uri)?;
+        let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
+        let may_forward = params.flag("forward", true)?;
+        params.refuse_unknown(leases::LEADER_READ_PARAMS)?;
+        let body = body::read(body, &head, app, deadline).await?;
+        Ok(Self { head, body, name, deadline, may_forward })
     }
 
     /// The body may be empty.
@@ -344,8 +336,7 @@ impl ChangeRequest {
         if self.body.is_empty() {
             return Ok(T::default());
         }
-        let parsed = body::parse_json_object(&self.body, "{\"ttl\":\"30d\"}");
-        parsed.map_err(ApiError::with_default_outcome)
+        body::parse_json_object(&self.body, "{\"ttl\":\"30d\"}")
     }
 
     /// On the leader, proposes the change that `plan` returns. `respond` also gets its index.
@@ -363,11 +354,10 @@ impl ChangeRequest {
             let (change, planned) = plan()?;
             Ok((app.store.change_token(change, principal.clone(), *deadline).await?, planned))
         };
-        let served = forward::serve_or_forward(app, &routed, change).await;
-        match served.map_err(ApiError::with_default_outcome)? {
+        match forward::serve_or_forward(app, &routed, change).await? {
             Served::Forwarded(response) => Ok(response),
             Served::Local(((index, outcome), planned)) => {
-                check_outcome(outcome, name).map_err(ApiError::with_default_outcome)?;
+                check_outcome(outcome, name)?;
                 Ok(receipt::json_response(to_json(&respond(planned, index.get()))))
             }
         }

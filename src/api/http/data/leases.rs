@@ -97,7 +97,7 @@ async fn write(
     let request = Request::from_parts(head.clone(), body);
     let done = match put::perform_write(app, WriteEndpoint::default(), request, build).await {
         Ok(receipt) => receipt,
-        Err(error) => return error.with_default_outcome().into_response(),
+        Err(error) => return error.into_response(),
     };
     let result = if let Outcome::Txn(txn) = &done.outcome { txn.results.first() } else { None };
     let missing = match (result, id) {
@@ -111,7 +111,7 @@ async fn write(
         (Some(TxnOpResult::Revoked { keys: None }), Some(id)) => id,
         _ => return receipt::response(&done, false),
     };
-    ApiError::from(StoreError::NoSuchLease(missing)).with_default_outcome().into_response()
+    ApiError::from(StoreError::NoSuchLease(missing)).into_response()
 }
 
 /// Sends a keep-alive for the client of `head`. True if the leader says that the lease has ended.

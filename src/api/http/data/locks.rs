@@ -1,11 +1,12 @@
 //! Locks: `POST /v1/locks/{name}` waits in the queue, and `GET` lists the queue.
 
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::extract::{Request, State};
 use axum::http::{Uri, request::Parts};
 use axum::response::Response;
-use bitacora_admission::{Class, Permit};
+use bitacora_admission::{Budget, Permit};
 use bitacora_state::command::Command;
 use bitacora_state::command::LOCK_VALUE_MAX_BYTES;
 use bitacora_state::command::txn::{KeyRange, TxnOp};
@@ -26,13 +27,16 @@ use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::{Item, item, to_json};
 use crate::api::common::forward::{self, Served};
-use crate::api::common::lock::{SHUTDOWN_GRACE, acquire_waiter_permit};
+use crate::api::common::lock::{
+    SHUTDOWN_GRACE, acquire_waiter_permit, cleanup_deadline, propose_cleanup, retry_cleanup,
+};
 use crate::api::common::names::{FORWARDED_BY, LOCKS_PREFIX};
 use crate::api::common::on_drop::OnDrop;
 use crate::api::common::params::{self, Param, ParamKind, Params};
-use crate::api::common::route::{self, Retry, Routing};
-use crate::api::common::{body, read, receipt, write};
-use crate::store::{Consistency, ErrorCode, LockRequest, StoreError, WriteOptions, lock_key_range};
+use crate::api::common::{body, read, receipt, route};
+use crate::store::{
+    Consistency, ErrorCode, LockRequest, StoreError, WriteOptions, WriteOutcome, lock_key_range,
+};
 
 const SLOTS_MAX: u64 = 1000;
 const TTL_DEFAULT_MS: u64 = 10_000;
@@ -125,28 +129,51 @@ pub(crate) async fn acquire(
     // request must not release a lock that the client has acquired since.
     let cleanup = OnDrop::new(|| {
         if lease.is_none() {
-            let cleanup = dequeue(app.clone(), lock_request.lease, options.clone(), permit);
+            let cleanup = dequeue(app.clone(), lock_request.lease, options.budget.clone(), permit);
             app.tasks.spawn("leave-line", OnError::Log, cleanup);
         }
     });
-    let enqueue_and_wait = async || {
-        enqueue(&app, lock_request.clone(), options.clone()).await?;
-        app.store.wait_for_lock(&lock_request, deadline).await
-    };
-    // Cancel-safe: the client leaves the queue.
-    let response = tokio::select! {
-        served = forward::serve_or_forward(&app, &routed, enqueue_and_wait) => match served? {
-            Served::Forwarded(response) => response,
-            Served::Local(client) => receipt::json_response(to_json(&lock_client(&client))),
-        },
-        () = shutdown_grace_elapsed(app.tasks.stop_token()) => {
-            return Err(StoreError::ShuttingDown.into());
-        }
-    };
+    let response = wait(&app, &routed, &lock_request, &options).await?;
     if response.status().is_success() {
         cleanup.disarm();
     }
     Ok(response)
+}
+
+/// Enqueues the client at the leader, and waits for its turn. The outcome of an error is about its
+/// key in the queue, which may become the holder.
+async fn wait(
+    app: &App,
+    routed: &forward::Request<'_>,
+    lock_request: &LockRequest,
+    options: &WriteOptions,
+) -> Result<Response, ApiError> {
+    let is_enqueued = AtomicBool::new(false);
+    let enqueue_and_wait = async || {
+        enqueue(app, lock_request.clone(), options.clone()).await?;
+        is_enqueued.store(true, Ordering::Relaxed);
+        app.store.wait_for_lock(lock_request, options.deadline).await
+    };
+    // Cancel-safe: the client leaves the queue.
+    let served = tokio::select! {
+        biased;
+        () = shutdown_grace_elapsed(app.tasks.stop_token()) => {
+            Err(ApiError::from(StoreError::ShuttingDown).with_outcome(WriteOutcome::Unknown))
+        }
+        served = forward::serve_or_forward(app, routed, enqueue_and_wait) => served,
+    };
+    match served {
+        Ok(Served::Forwarded(response)) => Ok(response),
+        Ok(Served::Local(client)) => Ok(receipt::json_response(to_json(&lock_client(&client)))),
+        Err(error) => Err(match error.code() {
+            ErrorCode::LockTaken if lock_request.ttl_ms.is_none() => {
+                error.with_outcome(WriteOutcome::Applied)
+            }
+            ErrorCode::LockTaken | ErrorCode::LeaseNotFound => error,
+            _ if is_enqueued.load(Ordering::Relaxed) => error.with_outcome(WriteOutcome::Unknown),
+            _ => error,
+        }),
+    }
 }
 
 fn check_value(body: Bytes) -> Result<Bytes, ApiError> {
@@ -181,26 +208,23 @@ async fn enqueue(
         Ok::<(), Infallible>(())
     };
     app.tasks.spawn("stand-in-line", OnError::Log, task.in_current_span());
-    receiver.await.unwrap_or(Err(StoreError::ShuttingDown))
+    let stopping = || StoreError::OutcomeUnknown { reason: "this node is stopping".to_owned() };
+    receiver.await.unwrap_or_else(|_| Err(stopping()))
 }
 
-/// Revokes a lease that this node has chosen. If this fails, the lease expires. Holds the client's
-/// permit meanwhile, which bounds the number of these tasks.
+/// Revokes a lease that this node has chosen. Holds the client's permit meanwhile, which bounds the
+/// number of these tasks.
 async fn dequeue(
     app: App,
     lease: LeaseId,
-    client: WriteOptions,
+    budget: Budget,
     _permit: Permit,
 ) -> Result<(), Infallible> {
-    let is_stopping = app.tasks.stop_token().is_requested();
-    let timeout = if is_stopping { SHUTDOWN_GRACE } else { app.config.limits.request_timeout };
-    let deadline = Instant::now() + timeout;
-    let budget = client.budget.with_class(Class::Critical);
-    let options = WriteOptions { budget, trace: None, deadline, ..client };
-    let routing =
-        Routing { retry: Retry::Idempotent, ..Routing::new(deadline, &options.budget, 0) };
     let revoke = Command::Txn(vec![TxnOp::Revoke { lease, granted: None }].into());
-    let _ = write::propose(&app, &revoke, &options, &routing).await;
+    let attempt = || propose_cleanup(&app, &budget, &revoke, None, cleanup_deadline(&app));
+    if attempt().await.is_err() {
+        retry_cleanup(&app, attempt).await;
+    }
     Ok(())
 }
 

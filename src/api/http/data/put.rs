@@ -91,7 +91,7 @@ pub(super) async fn handle_write(
     let minimal = params::prefers_minimal(request.headers());
     match perform_write(&app, kind, request, build).await {
         Ok(receipt) => receipt::response(&receipt, minimal),
-        Err(error) => error.with_default_outcome().into_response(),
+        Err(error) => error.into_response(),
     }
 }
 

@@ -115,7 +115,7 @@ pub(crate) async fn cancel(State(app): State<App>, request: Request) -> Response
     let request = Request::from_parts(head.clone(), body);
     let receipt = match put::perform_write(&app, WriteEndpoint::default(), request, build).await {
         Ok(receipt) => receipt,
-        Err(error) => return error.with_default_outcome().into_response(),
+        Err(error) => return error.into_response(),
     };
     if receipt.outcome != Outcome::Cancelled
         && let Some(response) = status_from_leader(&app, head).await

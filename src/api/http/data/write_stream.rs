@@ -78,10 +78,6 @@ pub(crate) enum StreamLine<'a> {
 
 /// `POST /v1/stream`.
 pub(crate) async fn stream(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    open_stream(app, request).await.map_err(ApiError::with_default_outcome)
-}
-
-async fn open_stream(app: App, request: Request) -> Result<Response, ApiError> {
     if request.version() < Version::HTTP_11 {
         let detail = "a stream needs HTTP/1.1: with HTTP/1.0, a client cannot tell whether the \
                       response is complete. In nginx, set proxy_http_version 1.1";
