@@ -488,8 +488,11 @@ def process(dashboard):
     )
     dashboard.graph(
         "Memory",
-        "Physical memory (RAM) that the process uses.",
-        [Query(f"process_resident_memory_bytes{{{NODE}}}", "{{instance}}")],
+        "Resident memory without the page cache. From 80 % of the limit on, the node refuses new requests.",
+        [
+            Query(f"bitacora_memory_used_bytes{{{NODE}}}", "{{instance}}"),
+            Query(f"min(bitacora_memory_max_bytes{{{NODE}}})", "limit"),
+        ],
         "bytes",
         w=8,
     )

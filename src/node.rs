@@ -14,7 +14,7 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bitacora_admission::{Admission, Capacity};
+use bitacora_admission::{Admission, Capacity, ProcessMemory};
 use bitacora_config::{Bootstrap, Config};
 use bitacora_consensus::identity::Identity;
 use bitacora_consensus::leadership::transfer::TransferError;
@@ -170,9 +170,11 @@ impl Node {
         // An eighth of the files is for idle connections to other nodes.
         let sockets = (process::open_files_limit() / 8 * 7).saturating_sub(RESERVED_FILES).max(8);
         let capacity = Capacity { memory_bytes: config.limits.requests_max_bytes, sockets };
-        let tasks = Tasks::new();
+        let (tasks, measured) = (Tasks::new(), environment.clone());
+        let memory =
+            ProcessMemory::new(config.limits.memory_max_bytes, move || measured.memory_bytes());
         Self {
-            admission: Admission::new(capacity, metrics.clone(), tasks.clone()),
+            admission: Admission::new(capacity, memory, metrics.clone(), tasks.clone()),
             faults: config.enable_faults.then(faults),
             tasks,
             me: NodeInfo::new(config.node.name.clone()),

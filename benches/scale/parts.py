@@ -392,9 +392,7 @@ class State(Part):
     def run(self):
         # The default depends on the memory of the machine.
         limit = 8 * self.options.state_mib * MIB
-        self.on_new_nodes(
-            self.measure, log_keep_bytes=0, memory_max_bytes=limit, **self.timers_ms
-        )
+        self.on_new_nodes(self.measure, log_keep_bytes=0, memory_max_bytes=limit, **self.timers_ms)
 
     def measure(self, nodes):
         column, leader = f"{self.options.state_mib:,} MiB", nodes.leader()

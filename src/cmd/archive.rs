@@ -1,21 +1,22 @@
 //! Reads what `restore` and `backup verify` take: a backup, or a snapshot of etcd.
 
 use std::fs::{File, Metadata};
-use std::io::{self, BufReader, Cursor, IsTerminal, Read, Seek};
+use std::io::{self, BufRead, BufReader, Cursor, IsTerminal, Read, Seek};
 use std::path::Path;
 
 use bitacora_cli::error::CliError;
 use bitacora_cli::output;
 use bitacora_cli::progress::Progress;
-use bitacora_consensus::archive::backup::{self, BackupError, SnapshotError, VerifiedBackup};
+use bitacora_consensus::archive::backup::{BackupError, SnapshotError, VerifiedBackup};
 use bitacora_etcd_snapshot::{self as etcd, Import};
+use bitacora_os::process;
 use bitacora_state::State;
 use serde_json::{Value as Json, json};
 
 /// A file that was read and verified.
-pub(super) enum Archive {
-    Backup(VerifiedBackup),
-    Etcd(Import),
+pub(super) enum Archive<B = VerifiedBackup> {
+    Backup(B),
+    Etcd(Box<Import>),
 }
 
 /// Whether a snapshot of etcd must end with its hash. A backup is always verified.
@@ -34,9 +35,16 @@ impl HashCheck {
     }
 }
 
-impl Archive {
+/// Reads and checks a backup, with or without loading its state.
+type Decode<B> = fn(&mut dyn BufRead) -> Result<B, BackupError>;
+
+impl<B> Archive<B> {
     /// Reads and checks a whole file, or stdin.
-    pub(super) fn read(path: &Path, hash_check: HashCheck) -> Result<Self, CliError> {
+    pub(super) fn read(
+        path: &Path,
+        hash_check: HashCheck,
+        decode: Decode<B>,
+    ) -> Result<Self, CliError> {
         let failed = |error| read_error(path, error);
         if is_stdio(path) && io::stdin().is_terminal() {
             output::print_stderr("reading a backup from stdin");
@@ -50,12 +58,21 @@ impl Archive {
             .take(etcd::SIGNATURE_BYTES as u64)
             .read_to_end(&mut start)
             .map_err(failed)?;
+        let metadata = file.as_ref().and_then(|it| it.metadata().ok());
+        let length = metadata.filter(Metadata::is_file).map(|it| it.len());
         if !etcd::has_signature(&start) {
-            let metadata = file.as_ref().and_then(|it| it.metadata().ok());
-            let length = metadata.filter(Metadata::is_file).map(|it| it.len());
-            return read_backup(path, start.as_slice().chain(reader), length).map(Self::Backup);
+            return read_backup(path, start.as_slice().chain(reader), length, decode)
+                .map(Self::Backup);
         }
-        let imported = match file.as_ref().filter(|it| it.metadata().is_ok_and(|it| it.is_file())) {
+        // Only the whole file shows how much of it is old revisions.
+        if let Some(limit) = process::cgroup_memory_limit_bytes().filter(|it| length > Some(it / 4))
+        {
+            output::print_stderr(&format!(
+                "bitacora: warning: the snapshot may be too large for the memory limit of {} MiB",
+                limit >> 20
+            ));
+        }
+        let imported = match file.as_ref().filter(|_| length.is_some()) {
             Some(file) => hash_check.import(file),
             // A pipe cannot seek.
             None => reader
@@ -63,7 +80,7 @@ impl Archive {
                 .map_err(Into::into)
                 .and_then(|_| hash_check.import(Cursor::new(start))),
         };
-        imported.map(Self::Etcd).map_err(|error| match error {
+        imported.map(Box::new).map(Self::Etcd).map_err(|error| match error {
             etcd::Error::Read(error) => failed(error),
             etcd::Error::Corrupt(_) => corrupt(path, &error),
             etcd::Error::Unsupported { .. } => {
@@ -71,7 +88,9 @@ impl Archive {
             }
         })
     }
+}
 
+impl Archive {
     pub(super) const fn state(&self) -> &State {
         match self {
             Self::Backup(backup) => &backup.state,
@@ -81,21 +100,20 @@ impl Archive {
 }
 
 /// Reads and checks a backup that comes from the file at `path`.
-pub(super) fn read_backup(
+pub(super) fn read_backup<B>(
     path: &Path,
     reader: impl Read,
     length: Option<u64>,
-) -> Result<VerifiedBackup, CliError> {
+    decode: Decode<B>,
+) -> Result<B, CliError> {
     let reader = Progress::bytes("verifying", length).wrap_read(reader);
-    backup::read_and_verify(BufReader::with_capacity(1 << 20, reader)).map_err(
-        |error| match error {
-            error if error.is_corruption() => corrupt(path, &error),
-            BackupError::Read(error) | BackupError::Snapshot(SnapshotError::Read(error)) => {
-                read_error(path, error)
-            }
-            error => CliError::Other(format!("{}: {error}", display_name(path))),
-        },
-    )
+    decode(&mut BufReader::with_capacity(1 << 20, reader)).map_err(|error| match error {
+        error if error.is_corruption() => corrupt(path, &error),
+        BackupError::Read(error) | BackupError::Snapshot(SnapshotError::Read(error)) => {
+            read_error(path, error)
+        }
+        error => CliError::Other(format!("{}: {error}", display_name(path))),
+    })
 }
 
 /// What a snapshot of etcd has, and what an import leaves out.

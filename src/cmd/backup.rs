@@ -15,7 +15,7 @@ use bitacora_cli::output::{self, OutputFormat};
 use bitacora_cli::progress::Progress;
 use bitacora_client::tools::Download;
 use bitacora_client::{Error, Method, Request};
-use bitacora_consensus::archive::backup::{Backup, VerifiedBackup};
+use bitacora_consensus::archive::backup::{Backup, BackupSummary, verify};
 use bitacora_consensus::identity;
 use bitacora_etcd_snapshot::Import;
 use bitacora_os::Os;
@@ -66,7 +66,7 @@ enum BackupCommand {
 pub async fn backup(args: BackupArgs) -> Result<Exit, CliError> {
     match (&args.command, &args.file) {
         (Some(BackupCommand::Verify { file, output }), _) => {
-            match Archive::read(file, HashCheck::Required)? {
+            match Archive::read(file, HashCheck::Required, |it| verify(it))? {
                 Archive::Backup(backup) => print_summary(file, &backup, *output),
                 Archive::Etcd(import) => print_import(file, &import, *output),
             }
@@ -114,12 +114,14 @@ async fn save(args: &BackupArgs, file: &Path) -> Result<Exit, CliError> {
     written.sync_all().map_err(failed)?;
     let written = File::open(&temporary.0).map_err(failed)?;
     let length = written.metadata().ok().map(|it| it.len());
-    let contents = read_backup(&temporary.0, written, length).map_err(|failure| match failure {
-        CliError::CorruptBackup { reason, .. } => {
-            CliError::Other(format!("the node sent a backup that is not valid: {reason}"))
-        }
-        failure => failure,
-    })?;
+    let contents = read_backup(&temporary.0, written, length, |it| verify(it)).map_err(
+        |failure| match failure {
+            CliError::CorruptBackup { reason, .. } => {
+                CliError::Other(format!("the node sent a backup that is not valid: {reason}"))
+            }
+            failure => failure,
+        },
+    )?;
     fs::rename(&temporary.0, file).map_err(failed)?;
     SystemDisk.sync_dir(file.parent().unwrap_or(Path::new(""))).map_err(failed)?;
     print_summary(file, &contents, args.client.output);
@@ -226,14 +228,14 @@ fn print_import(file: &Path, import: &Import, format: OutputFormat) {
     });
 }
 
-fn print_summary(file: &Path, contents: &VerifiedBackup, format: OutputFormat) {
+fn print_summary(file: &Path, contents: &BackupSummary, format: OutputFormat) {
     let head = &contents.header;
     if format == OutputFormat::Json {
         let mut document = serde_json::json!(head);
         if let Some(fields) = document.as_object_mut() {
             fields.insert("file".to_owned(), display_name(file).into());
             fields.insert("bytes".to_owned(), contents.bytes.into());
-            fields.insert("state_hash".to_owned(), contents.state_hash().into());
+            fields.insert("state_hash".to_owned(), contents.state.hash.to_string().into());
         }
         output::print_line(&document.to_string());
         return;
@@ -256,9 +258,9 @@ fn print_summary(file: &Path, contents: &VerifiedBackup, format: OutputFormat) {
         head.cluster_id,
         head.members.join(", "),
         head.keys,
-        contents.key_value_bytes(),
+        contents.state.key_value_bytes,
         head.index,
         head.term,
-        contents.state_hash(),
+        contents.state.hash,
     ));
 }

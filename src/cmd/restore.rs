@@ -1,7 +1,7 @@
 //! `bitacora restore FILE`: creates a new cluster of one node from a backup or an etcd snapshot.
 
 use std::fs;
-use std::io;
+use std::io::{self, BufRead};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
@@ -11,17 +11,19 @@ use bitacora_cli::exit::Exit;
 use bitacora_cli::options::parse_url;
 use bitacora_cli::output::{self, OutputFormat};
 use bitacora_client::tools::authority;
-use bitacora_consensus::archive::backup::VerifiedBackup;
+use bitacora_config::{MEMORY_MIN_BYTES, MEMORY_PER_STATE_BYTE, describe_oversized_state, load};
+use bitacora_consensus::archive::backup::{self, BackupError, VerifiedBackup};
 use bitacora_consensus::archive::restore::{self, RestoreTarget};
 use bitacora_consensus::error::{StartError, WalError};
 use bitacora_consensus::identity::{Identity, IdentityError};
-use bitacora_os::Os;
 use bitacora_os::disk::is_disk_failure;
-use bitacora_state::StateView;
+use bitacora_os::{Os, process};
+use bitacora_state::{StateView, snapshot};
 use bitacora_types::{Index, NodeName, NodeUrl};
 use serde_json::json;
 
 use super::archive::{Archive, HashCheck, describe_import};
+use super::serve::memory_max_bytes;
 use crate::node::{LOCK_FILE, LOG_DIR};
 
 /// The directory that a new file system contains.
@@ -67,7 +69,8 @@ pub fn restore(args: &RestoreArgs) -> Result<Exit, CliError> {
         )));
     }
     let hash_check = if args.skip_hash_check { HashCheck::Skipped } else { HashCheck::Required };
-    let (archive, os) = (Archive::read(&args.file, hash_check)?, Os::system());
+    let (archive, os) = (Archive::read(&args.file, hash_check, load_backup)?, Os::system());
+    warn_if_oversized(archive.state().current().estimated_bytes(), state_max_bytes());
     let now_ms = os.clock.wall_unix_ms();
     let index = match &archive {
         Archive::Backup(VerifiedBackup { header, .. }) => {
@@ -106,6 +109,30 @@ pub fn restore(args: &RestoreArgs) -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
+/// Warns first if this process may not survive the loading.
+fn load_backup(mut reader: &mut dyn BufRead) -> Result<VerifiedBackup, BackupError> {
+    let (header, _) = backup::read_header(&mut reader)?;
+    if let Some(limit) = process::cgroup_memory_limit_bytes() {
+        warn_if_oversized(snapshot::decoded_bytes(header.keys, header.snapshot_bytes), limit / 2);
+    }
+    backup::read_state(reader, header)
+}
+
+/// The limit on keys and values that a node would have in this environment.
+fn state_max_bytes() -> u64 {
+    let option = load::environment().into_iter().find(|it| it.0 == "BITACORA_MEMORY_MAX_BYTES");
+    let option = option.and_then(|(_, value)| value.parse().ok()).unwrap_or_default();
+    let (cgroup, machine) = (process::cgroup_memory_limit_bytes(), process::machine_memory_bytes());
+    memory_max_bytes(option, cgroup, machine) / MEMORY_PER_STATE_BYTE
+}
+
+fn warn_if_oversized(state_bytes: u64, threshold_bytes: u64) {
+    if state_bytes > threshold_bytes {
+        let message = describe_oversized_state(state_bytes, state_max_bytes());
+        output::print_stderr(&format!("bitacora: warning: {message}"));
+    }
+}
+
 /// Prints what was created and how to start it.
 fn print_result(args: &RestoreArgs, archive: &Archive, identity: &Identity, index: Index) {
     let (dir, name, url) = (args.data_dir.display(), &args.node_id, &args.advertise);
@@ -139,8 +166,10 @@ fn print_result(args: &RestoreArgs, archive: &Archive, identity: &Identity, inde
         "restored {keys} keys as of index {last} into {dir}: node {name} of the new cluster {}\n\
          {origin}\n\
          New entries follow index {index}, above all that the old cluster can have used.\n\
+         With this data, each node needs a memory limit above {} MiB.\n\
          {}\n{}",
         identity.cluster,
+        (view.estimated_bytes() * MEMORY_PER_STATE_BYTE).max(MEMORY_MIN_BYTES).div_ceil(1 << 20),
         describe_tokens(view, args.drop_tokens),
         next_steps(args, view.tokens_len() > 0),
     ));

@@ -57,6 +57,7 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
     let mut config = config.map_err(|error| CliError::Usage(error.to_string()))?;
     // The default limit of 1024 open files is too low for many connections.
     let files = process::raise_open_files_limit();
+    process::disable_huge_pages();
     let metrics = Arc::new(Metrics::new());
     let os = Os::system();
     let ((traces, exporter), warnings) =
@@ -111,7 +112,7 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
 }
 
 /// The option, or else the limit of the cgroup, or else what leaves room for three nodes.
-fn memory_max_bytes(option: u64, cgroup: Option<u64>, machine: Option<u64>) -> u64 {
+pub(super) fn memory_max_bytes(option: u64, cgroup: Option<u64>, machine: Option<u64>) -> u64 {
     let part = machine.unwrap_or(MACHINE_DEFAULT_BYTES) / 10 * 3;
     let rounded = Some(part - part % MEMORY_STEP_BYTES).filter(|bytes| *bytes > 0).unwrap_or(part);
     if option == 0 {

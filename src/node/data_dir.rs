@@ -99,7 +99,7 @@ impl Node {
             tracing::warn!(
                 event = "log_damage_skipped",
                 %error,
-                "the snapshot covers the damaged part of the log, so no data is lost; check the disk"
+                "the snapshot covers the damaged part of the log: no data is lost; check the disk"
             );
         }
         if !identity.has_log {

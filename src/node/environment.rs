@@ -57,6 +57,9 @@ pub trait Environment: Send + Sync + 'static {
         opened: bitacora_wal::OpenedLog,
     ) -> io::Result<(bitacora_wal::Handle, Box<dyn bitacora_wal::Driver>)>;
 
+    /// The memory that the node uses, in bytes; `None` if that is not known.
+    fn memory_bytes(&self) -> Option<u64>;
+
     /// Receives the node's consensus before it starts. A simulation uses it.
     fn observe_consensus(&self, _consensus: &Consensus) {}
 
@@ -80,6 +83,10 @@ impl SystemEnvironment {
 }
 
 impl Environment for SystemEnvironment {
+    fn memory_bytes(&self) -> Option<u64> {
+        bitacora_os::process::anonymous_memory_bytes()
+    }
+
     fn is_supervised(&self) -> bool {
         self.is_supervised
     }

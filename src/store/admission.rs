@@ -8,13 +8,13 @@ use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bitacora_admission::{Budget, Class, WORK_UNITS_MAX, WorkPermit};
-use bitacora_state::StateView;
-use bitacora_state::command::Command;
+use bitacora_admission::{Class, WORK_UNITS_MAX, WorkPermit};
+use bitacora_state::command::{Command, Principal};
+use bitacora_state::{BYTES_PER_COST_UNIT, Owner, StateView};
 use bitacora_tasks::OnError;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Route, Store, StoreError};
+use super::{Route, Store, StoreError, WriteOptions};
 
 /// Maximum entries that may wait for this node's disk or those of a majority; above it, writes are
 /// refused. Half of what the log's queue holds.
@@ -63,14 +63,13 @@ impl Store {
     /// `deadline`: a write that begins at the last moment would only end with an unknown outcome.
     pub(super) async fn admit(
         &self,
-        budget: &Budget,
         commands: &[Command],
-        deadline: Instant,
+        WriteOptions { budget, principal, deadline, .. }: &WriteOptions,
     ) -> Result<InFlight<'_>, StoreError> {
         let now = Instant::now();
         let deadline = now + deadline.saturating_duration_since(now) / 2;
         let sum = |state: &StateView| {
-            commands.iter().map(|it| state.apply_cost(it, WORK_UNITS_MAX.into())).sum::<u64>()
+            commands.iter().map(|it| write_cost(state, principal.as_ref(), it)).sum::<u64>()
         };
         let mut cost = self.inner.consensus.raft.with_state(sum);
         let permit = loop {
@@ -82,6 +81,10 @@ impl Store {
             }
             cost = current;
         };
+        // The results of the writes before it may have taken the tenant's memory.
+        if commands.iter().any(|it| it.returns_values() || matches!(it, Command::Cancel { .. })) {
+            drop(budget.acquire(1)?);
+        }
         // Streams wait earlier than other requests are refused, so that they do not block these.
         while budget.class() == Class::LongLived && self.is_disk_behind(2) {
             if !matches!(self.try_route(), Some(Route::Local)) {
@@ -120,4 +123,16 @@ impl Store {
         let _ = self.inner.consensus.raft.confirm_leadership().await;
         let _ = self.wait_until_applied(self.status().last.unwrap_or_default(), deadline).await;
     }
+}
+
+/// The work of applying a command. A repeated write copies the results of the first one.
+fn write_cost(state: &StateView, principal: Option<&Principal>, command: &Command) -> u64 {
+    let first = match command {
+        Command::Idempotent { id, .. } | Command::Cancel { id } => {
+            state.find_write(Owner::from(principal), id)
+        }
+        _ => None,
+    };
+    let repeated = first.map_or(0, |first| first.outcome.len() as u64 / BYTES_PER_COST_UNIT);
+    state.apply_cost(command, WORK_UNITS_MAX.into()).max(repeated)
 }

@@ -166,7 +166,7 @@ impl BackupScheduler {
 }
 
 fn verify_file(disk: &dyn Disk, path: &Path) -> Result<(), backup::BackupError> {
-    backup::verify(FileReader::new(&*disk.open(path, OpenMode::Read)?))
+    backup::verify(FileReader::new(&*disk.open(path, OpenMode::Read)?)).map(drop)
 }
 
 /// Gives a synced file its name, durably. Its directory may be new.

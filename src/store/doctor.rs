@@ -68,6 +68,10 @@ pub struct Report {
     pub disk_full: bool,
     /// Whether its keys and values have reached their limit.
     pub state_full: bool,
+    /// Its resident memory without the page cache; `None` on systems other than Linux.
+    pub memory_used_bytes: Option<u64>,
+    /// Its memory limit.
+    pub memory_max_bytes: u64,
     /// How far back its history reaches; `None` if it has no changes.
     pub history_age_ms: Option<u64>,
     /// Whether memory limits that history.

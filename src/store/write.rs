@@ -130,7 +130,7 @@ impl Store {
         let (wanted, deadline) = (self.required_acks(options.acks)?, options.deadline);
         self.check_rights(options.principal.as_ref(), command)?;
         self.require_format(command.format(), deadline).await?;
-        let admitted = self.admit(&options.budget, std::slice::from_ref(command), deadline).await?;
+        let admitted = self.admit(std::slice::from_ref(command), options).await?;
         if let Err(full) = self.check_capacity(options.principal.as_ref(), command) {
             admitted.finish();
             return Err(full);
@@ -168,6 +168,10 @@ impl Store {
             self.observe_respond(applied_at);
             return Err(rejected);
         }
+        let _results = match &committed.outcome {
+            Outcome::Txn(result) => Some(options.budget.overdraw(result.estimated_bytes())),
+            _ => None,
+        };
         let enough = match wanted {
             0 => true,
             _ => Box::pin(raft.wait_for_acks(&committed, wanted, deadline)).await,
@@ -196,13 +200,13 @@ impl Store {
         commands: &[Command],
         options: &WriteOptions,
     ) -> Result<Vec<Result<Position, StoreError>>, StoreError> {
-        let (budget, principal, deadline) = (&options.budget, &options.principal, options.deadline);
+        let (principal, deadline) = (&options.principal, options.deadline);
         // If space is low, only deletes are accepted. A single put then refuses the whole group:
         // a client that moves keys must not lose them.
         commands.iter().try_for_each(|command| self.check_capacity(principal.as_ref(), command))?;
         let format = commands.iter().map(Command::format).max().unwrap_or_default();
         self.require_format(format, deadline).await?;
-        let admitted = self.admit(budget, commands, deadline).await?;
+        let admitted = self.admit(commands, options).await?;
         let (wall_unix_ms, origin) = (self.inner.os.clock.wall_unix_ms(), &self.inner.me);
         let stamp = |command| Proposal {
             wall_unix_ms,

@@ -44,6 +44,8 @@ mod locks;
 mod login;
 mod lost_entries;
 mod membership;
+#[cfg(target_os = "linux")]
+mod memory;
 mod metrics;
 mod openapi;
 mod panics;

@@ -31,7 +31,7 @@ fn token_for(node: &Node, name: &str) -> String {
 }
 
 /// Opens requests over HTTP/2, without a body and without a window for their responses.
-fn open_streams(node: &Node, count: u32, method: &str, path: &str, token: &str) -> TcpStream {
+pub fn open_streams(node: &Node, count: u32, method: &str, path: &str, token: &str) -> TcpStream {
     let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
         let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
         [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
@@ -51,7 +51,7 @@ fn open_streams(node: &Node, count: u32, method: &str, path: &str, token: &str) 
     connection
 }
 
-fn wait_until_shed(node: &Node, tenant: &str) {
+pub fn wait_until_shed(node: &Node, tenant: &str) {
     let series = format!(r#"resource="memory",tenant="{tenant}"}} "#);
     eventually("the tenant is refused", WAIT_TIMEOUT, || {
         let metrics = node.try_send(&get("/metrics")).ok()?.text();

@@ -248,6 +248,10 @@ struct SimEnvironment {
 }
 
 impl Environment for SimEnvironment {
+    fn memory_bytes(&self) -> Option<u64> {
+        Some(self.net.memory_bytes())
+    }
+
     fn transport(&self, _: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport> {
         self.net.set_keyring(self.me, keyring.cloned());
         Arc::new(SimTransport { net: self.net.clone(), me: self.me })

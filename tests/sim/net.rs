@@ -57,6 +57,8 @@ struct Host {
 }
 
 struct Inner {
+    /// The memory that each node measures.
+    memory_bytes: u64,
     start: Instant,
     random: StdRng,
     hosts: Vec<Host>,
@@ -104,6 +106,7 @@ impl Net {
     ) -> Self {
         let hosts_by_url = urls.iter().enumerate().map(|(at, url)| (url.to_string(), at)).collect();
         Self(Arc::new(Mutex::new(Inner {
+            memory_bytes: 0,
             start: Instant::now(),
             random: StdRng::seed_from_u64(seed),
             hosts: urls.iter().map(|_| Host::default()).collect(),
@@ -138,6 +141,14 @@ impl Net {
         if let Some(trace) = &mut inner.trace {
             trace.push(format!("{now} {text}"));
         }
+    }
+
+    pub fn memory_bytes(&self) -> u64 {
+        self.inner().memory_bytes
+    }
+
+    pub fn set_memory_bytes(&self, bytes: u64) {
+        self.inner().memory_bytes = bytes;
     }
 
     pub fn count(&self, name: &'static str) {

@@ -272,6 +272,7 @@ impl Plan {
         config.log.changes_max_bytes = self.changes_max_bytes;
         config.log.disk_reserve_bytes = self.segment_bytes * 2;
         config.limits.body_max_bytes = 1024;
+        config.limits.memory_max_bytes = bitacora_config::MEMORY_MIN_BYTES;
         if self.state_max_bytes > 0 {
             config.limits.state_max_bytes = self.state_max_bytes;
         }

@@ -1,5 +1,6 @@
 //! A client that fills the state until the nodes refuse its writes. Then it deletes its keys, and
-//! the nodes must accept writes again by themselves.
+//! the nodes must accept writes again by themselves. The delete must also pass while the nodes are
+//! at their memory limit.
 
 use std::time::Duration;
 
@@ -49,9 +50,24 @@ pub async fn run(clients: ClientContext) {
         tokio::time::sleep(Duration::from_millis(pause)).await;
         let delete = json!({"then": [{"op": "delete", "prefix": PREFIX}]});
         let delete = request("/v1/txn", format!("empty-{next}"), &delete);
+        delete_at_memory_limit(&clients, random.random_range(0..clients.plan.nodes()), &delete)
+            .await;
         let (status, body) = clients.send_with_retry(&mut random, &delete).await;
         assert_eq!(status, 200, "{body}");
     }
+}
+
+async fn delete_at_memory_limit(clients: &ClientContext, node: usize, delete: &Request<Bytes>) {
+    clients.net.set_memory_bytes(u64::MAX);
+    tokio::time::sleep(Duration::from_millis(20)).await;
+    if let Some(response) = clients.send_once(node, delete.clone()).await {
+        let text = String::from_utf8_lossy(&response.body);
+        assert!(!text.contains("memory limit"), "a delete was refused for memory: {text}");
+    }
+    let read = Request::get("/v1/kv?consistency=stale").body(Bytes::new()).unwrap();
+    let status = clients.send_once(node, read).await.map(|response| response.status);
+    assert_ne!(status, Some(200), "a node at its memory limit has admitted a read");
+    clients.net.set_memory_bytes(0);
 }
 
 fn request(path: &str, id: String, body: &Value) -> Request<Bytes> {

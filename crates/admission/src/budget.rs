@@ -19,6 +19,8 @@ const ANONYMOUS_ALLOWANCE_BYTES: u64 = 1 << 20;
 const SMALL_BYTES: usize = 4 << 10;
 /// How often a stream checks whether there is memory for its next chunk.
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a stream waits while the process is near its memory limit.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What one connection holds. It belongs to the tenant of the connection's last request. Clones
 /// share it.
@@ -88,7 +90,7 @@ impl Account {
         if tenant != Tenant::Anonymous {
             ledger.transfer(id, &tenant);
         }
-        if class != Class::Critical && matches!(tenant, Tenant::Token(_) | Tenant::Address(_)) {
+        if class != Class::Critical && !matches!(tenant, Tenant::Anonymous | Tenant::Node) {
             ledger.mark_active(&tenant);
         }
         let exceeds_allowance = ledger.entry(id).is_some_and(|entry| {
@@ -265,11 +267,33 @@ impl Budget {
         self.0.as_deref().map_or(u64::MAX, limit)
     }
 
-    /// Admits the request: checks that it does not take the reserve of a higher class.
+    /// Admits the request.
+    ///
+    /// # Errors
+    /// Those of [`Self::check_process_memory`] and [`Self::check_share`].
+    pub fn admit(&self) -> Result<(), Exhausted> {
+        self.check_process_memory().and_then(|()| self.check_share())
+    }
+
+    /// Checks the measured memory of the process. Critical requests always pass.
+    ///
+    /// # Errors
+    /// The process is near its limit.
+    pub fn check_process_memory(&self) -> Result<(), Exhausted> {
+        let Some(BudgetInner { account, tenant, class }) = self.0.as_deref() else { return Ok(()) };
+        let shared = &account.0.admission.0;
+        if *class == Class::Critical || *tenant == Tenant::Node || !shared.memory.is_near_limit() {
+            return Ok(());
+        }
+        shared.metrics.count_shed(Resource::ProcessMemory, &tenant.to_string());
+        Err(Exhausted(Resource::ProcessMemory))
+    }
+
+    /// Checks that the request does not take the reserve of a higher class.
     ///
     /// # Errors
     /// Memory or sockets are scarce, and no tenant has more than this one.
-    pub fn admit(&self) -> Result<(), Exhausted> {
+    pub fn check_share(&self) -> Result<(), Exhausted> {
         let Some(inner) = self.0.as_ref().filter(|it| it.class != Class::Critical) else {
             return Ok(());
         };
@@ -305,12 +329,28 @@ impl Budget {
         self.overdraw(bytes.len()).attach(bytes)
     }
 
-    /// Waits until a stream may produce its next chunk.
-    pub async fn wait_for_memory(&self) {
-        let Some(inner) = &self.0 else { return };
-        while inner.account.take(Pool::Memory, 0, inner.class.max(Class::Regular)).is_err() {
+    /// Whether a stream may produce its next chunk now.
+    pub fn has_memory(&self) -> bool {
+        self.0.as_deref().is_none_or(|BudgetInner { account, class, .. }| {
+            !account.0.admission.0.memory.is_near_limit()
+                && account.take(Pool::Memory, 0, Class::Regular.max(*class)).is_ok()
+        })
+    }
+
+    /// Waits until [`Self::has_memory`].
+    ///
+    /// # Errors
+    /// The process stays near its limit. The client should use another node.
+    pub async fn wait_for_memory(&self) -> Result<(), Exhausted> {
+        let mut waited = Duration::ZERO;
+        while !self.has_memory() {
+            if waited >= MEMORY_TIMEOUT {
+                self.check_process_memory()?;
+            }
             tokio::time::sleep(MEMORY_POLL_INTERVAL).await;
+            waited += MEMORY_POLL_INTERVAL;
         }
+        Ok(())
     }
 
     /// Waits until the tenant may have this much more work in flight. One unit is one key.

@@ -7,16 +7,20 @@
 //! - Work waits in a queue of its own tenant (`queue`), and so do the polls of requests on each
 //!   thread (`scheduler`).
 //!
+//! Near the memory limit of the process, all tenants are refused (`process_memory`).
+//!
 //! `docs/adr/0030-admission-control.md` has the reasons and the sources.
 
 mod budget;
 mod ledger;
+mod process_memory;
 mod queue;
 mod scheduler;
 mod tenant;
 #[cfg(test)]
 mod tests;
 
+use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -26,6 +30,7 @@ use bitacora_telemetry::Metrics;
 use tokio::time::Instant;
 
 pub use self::budget::{Account, Budget, Permit};
+pub use self::process_memory::{ProcessMemory, REFUSAL_PERCENT};
 pub use self::queue::{WORK_UNITS_MAX, WorkPermit};
 pub use self::scheduler::Scheduled;
 pub use self::tenant::{Class, Tenant};
@@ -47,10 +52,21 @@ pub struct Capacity {
     pub sockets: u64,
 }
 
-/// A tenant has used up its share of a resource. Nothing was done, and a retry may succeed.
+/// A tenant has used up its share of a resource, or the node has too little memory for any. Nothing
+/// was done, and a retry may succeed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this tenant's share of the node's {} is in use", describe(*.0))]
 pub struct Exhausted(pub Resource);
+
+impl fmt::Display for Exhausted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Resource::ProcessMemory => {
+                f.write_str("the node is near its memory limit, and accepts only deletes")
+            }
+            shared => write!(f, "this tenant's share of the node's {} is in use", describe(shared)),
+        }
+    }
+}
 
 /// A resource that was scarce: the node has refused a request or closed a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,6 +85,7 @@ pub struct Admission(Arc<Shared>);
 
 struct Shared {
     ledger: Mutex<Ledger>,
+    memory: ProcessMemory,
     queues: Queues,
     lanes: Lanes,
     shortages: Mutex<Shortages>,
@@ -84,12 +101,18 @@ struct Shortages {
 
 impl Admission {
     /// Nothing is in use yet.
-    pub fn new(capacity: Capacity, metrics: Arc<Metrics>, tasks: Tasks) -> Self {
+    pub fn new(
+        capacity: Capacity,
+        memory: ProcessMemory,
+        metrics: Arc<Metrics>,
+        tasks: Tasks,
+    ) -> Self {
         metrics.admission.memory_max.set(capacity.memory_bytes);
+        metrics.machine.memory_max.set(memory.max_bytes);
         metrics.admission.sockets_max.set(capacity.sockets);
         let ledger = Mutex::new(Ledger::new(capacity));
         let (queues, lanes, shortages) = (Queues::default(), Lanes::default(), Mutex::default());
-        Self(Arc::new(Shared { ledger, queues, lanes, shortages, metrics, tasks }))
+        Self(Arc::new(Shared { ledger, memory, queues, lanes, shortages, metrics, tasks }))
     }
 
     /// Opens the account of a connection. It holds nothing yet.
@@ -102,8 +125,14 @@ impl Admission {
         lock(&self.0.shortages).last.clone()
     }
 
+    /// The measured memory of the process in bytes; `None` if the system does not tell.
+    pub fn process_memory_bytes(&self) -> Option<u64> {
+        self.0.memory.used_bytes()
+    }
+
     /// Updates the gauges.
     pub fn update_metrics(&self) {
+        self.0.metrics.machine.memory.set(self.process_memory_bytes().unwrap_or_default());
         let (ledger, metrics) = (lock(&self.0.ledger), &self.0.metrics.admission);
         metrics.memory.set(ledger.used(Pool::Memory));
         metrics.sockets.set(ledger.used(Pool::Sockets));
@@ -131,6 +160,7 @@ impl Admission {
 const fn describe(resource: Resource) -> &'static str {
     match resource {
         Resource::Memory => "memory for requests",
+        Resource::ProcessMemory => "memory",
         Resource::Sockets => "sockets",
         Resource::Work => "capacity for writes and forwarded requests",
         Resource::Scans => "capacity for long reads",

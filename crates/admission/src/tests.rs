@@ -12,8 +12,12 @@ use super::*;
 const MIB: usize = 1 << 20;
 
 fn admission() -> Admission {
+    with_memory(ProcessMemory::new(0, || None))
+}
+
+fn with_memory(memory: ProcessMemory) -> Admission {
     let capacity = Capacity { memory_bytes: 64 << 20, sockets: 16 };
-    Admission::new(capacity, Arc::default(), Tasks::new())
+    Admission::new(capacity, memory, Arc::default(), Tasks::new())
 }
 
 fn tenant(name: &str) -> Tenant {
@@ -131,4 +135,27 @@ async fn an_idle_body_that_is_polled_twice_at_a_time_stops_being_woken() {
         if wakes < 100 { Poll::Pending } else { Poll::Ready(()) }
     });
     assert!(tokio::time::timeout_at(soon(), idle).await.is_err(), "it keeps the thread busy");
+}
+
+#[tokio::test(start_paused = true)]
+async fn near_the_limit_of_the_process_only_critical_requests_pass_and_streams_end() {
+    static USED: AtomicU32 = AtomicU32::new(800);
+    let measure = || Some(USED.load(Ordering::Relaxed).into());
+    let admission = with_memory(ProcessMemory::new(1000, measure));
+    let (account, budget, _busy) = request(&admission, "app", Class::Regular);
+    assert_eq!(budget.admit(), Err(Exhausted(Resource::ProcessMemory)));
+    assert_eq!(budget.wait_for_memory().await, budget.admit());
+    budget.with_class(Class::Critical).admit().unwrap();
+    account.budget(Tenant::Node, Class::Regular).admit().unwrap();
+    USED.store(799, Ordering::Relaxed);
+    budget.wait_for_memory().await.and_then(|()| budget.admit()).unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_kind_of_client_is_a_rival() {
+    for rival in ["token:other", "cert:kube", "address:127.0.0.1"] {
+        let (admission, rival) = (admission(), Tenant::parse_client(rival).unwrap());
+        drop(admission.open_account(Tenant::Anonymous).budget(rival, Class::Regular));
+        assert_eq!(lock(&admission.0.ledger).rivals(&tenant("flood")), 1);
+    }
 }

@@ -81,7 +81,7 @@ impl Config {
     pub fn divide_memory(&mut self, total_bytes: u64) {
         let (log, limits) = (LogConfig::default(), LimitsConfig::default());
         self.limits.memory_max_bytes = total_bytes;
-        self.limits.state_max_bytes = total_bytes / 4;
+        self.limits.state_max_bytes = total_bytes / MEMORY_PER_STATE_BYTE;
         self.limits.requests_max_bytes = total_bytes / 5;
         self.limits.backlog_max_bytes = limits.backlog_max_bytes.min(total_bytes / 16);
         self.log.changes_max_bytes = total_bytes / 16 * 5;
@@ -358,6 +358,9 @@ impl Default for TelemetryConfig {
     }
 }
 
+/// `memory_max_bytes` divided by the part of it that keys and values may take.
+pub const MEMORY_PER_STATE_BYTE: u64 = 4;
+
 /// Minimum of `memory_max_bytes`.
 pub const MEMORY_MIN_BYTES: u64 = 64 << 20;
 
@@ -370,3 +373,15 @@ pub const DEFAULT_DATA_DIR: &str = "bitacora-data";
 
 /// Default name of a node that is a cluster of one.
 pub const DEFAULT_NODE_NAME: &str = "node1";
+
+/// What to tell the operator if keys and values take more than their part of `memory_max_bytes`.
+pub fn describe_oversized_state(state_bytes: u64, state_max_bytes: u64) -> String {
+    let [needed_mib, max_mib] = [state_bytes, state_max_bytes]
+        .map(|bytes| bytes.saturating_mul(MEMORY_PER_STATE_BYTE).div_ceil(1 << 20));
+    format!(
+        "the keys and values take at least {} MiB, which needs a memory limit (memory_max_bytes) \
+         above {needed_mib} MiB, but it is {max_mib} MiB here. Such a node refuses new keys, and \
+         may be killed for lack of memory. Raise the limit, or delete keys",
+        state_bytes >> 20
+    )
+}

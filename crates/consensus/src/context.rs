@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use bitacora_config::TimingConfig;
+use bitacora_config::{TimingConfig, describe_oversized_state};
 use bitacora_os::Os;
 use bitacora_os::disk::DiskHealth;
 use bitacora_peer::Transport;
@@ -37,6 +37,8 @@ pub(crate) struct Context {
     pub(crate) name: NodeName,
     pub(crate) timing: TimingConfig,
     pub(crate) history: HistoryLimit,
+    /// The part of `memory_max_bytes` for keys and values.
+    pub(crate) state_max_bytes: u64,
     pub(crate) os: Os,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) tasks: Tasks,
@@ -47,6 +49,19 @@ pub(crate) struct Context {
     pub(crate) lease_source: OnceLock<LeaseSource>,
     /// The last term in which this node has asked for the leases of the leader before.
     pub(crate) leases_inherited: watch::Sender<Term>,
+}
+
+impl Context {
+    /// No leader with this node's limit would let the state grow so far. Such a state is reported
+    /// before it is loaded, because the node may not survive that.
+    pub(crate) const fn oversized_bytes(&self) -> u64 {
+        self.state_max_bytes.saturating_mul(2)
+    }
+
+    pub(crate) fn report_oversized_state(&self, state_bytes: u64) {
+        let message = describe_oversized_state(state_bytes, self.state_max_bytes);
+        tracing::warn!(event = "state_too_large", state_bytes, "{message}");
+    }
 }
 
 #[cfg(test)]
@@ -87,6 +102,7 @@ pub(crate) mod tests {
             lease_source: OnceLock::new(),
             leases_inherited: watch::Sender::default(),
             history: HistoryLimit::of_bytes(1 << 20),
+            state_max_bytes: 1 << 30,
             os: Os::system(),
             transport: Arc::new(NoPeers),
             tasks: Tasks::new(),

@@ -183,7 +183,8 @@ fn check_snapshot(bytes: &[u8]) {
 
 fn check_backup(bytes: &[u8]) {
     let Ok(contents) = backup::read_and_verify(bytes) else { return };
-    assert_eq!(contents.bytes, bytes.len() as u64, "a backup has no bytes after its end");
+    let length = backup::verify(bytes).ok().map(|summary| summary.bytes);
+    assert_eq!(length, Some(bytes.len() as u64), "a backup has no bytes after its end");
     let view = contents.state.current();
     assert_eq!(view.len() as u64, contents.header.keys);
     assert_eq!(view.applied().map(|at| at.index.get()), Some(contents.header.index));

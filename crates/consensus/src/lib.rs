@@ -136,6 +136,7 @@ impl Consensus {
                 max_age_ms: whole_ms(config.log.history_max_age),
                 ..HistoryLimit::of_bytes(config.log.changes_max_bytes)
             },
+            state_max_bytes: config.limits.state_max_bytes,
             os: parts.os,
             transport: parts.transport,
             tasks: parts.tasks,

@@ -3,8 +3,11 @@
 //! The only file that reads `/proc`. It also has the functions that pause and kill this process for
 //! fault injection.
 
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use rustix::process::{Pid, Resource, Signal};
@@ -16,7 +19,7 @@ pub fn host_name() -> String {
 
 /// Whether this process was started from a terminal. Its stdin may still be a file or a pipe.
 pub fn has_terminal() -> bool {
-    std::fs::File::open("/dev/tty").is_ok()
+    File::open("/dev/tty").is_ok()
 }
 
 /// How often a process checks whether its parent still runs.
@@ -138,6 +141,27 @@ fn memory_limit_files(groups: &str) -> Vec<PathBuf> {
         files.extend(groups.map(|group| Path::new(root).join(group).join(name)));
     }
     files
+}
+
+/// The anonymous resident memory of this process in bytes: what the kernel cannot take back without
+/// swap. `None` on systems other than Linux. The call takes a few microseconds.
+pub fn anonymous_memory_bytes() -> Option<u64> {
+    // Kept open, because an overloaded node may have no descriptor left.
+    static STATM: LazyLock<Option<File>> = LazyLock::new(|| File::open("/proc/self/statm").ok());
+    let mut buffer = [0; 128];
+    let length = STATM.as_ref()?.read_at(&mut buffer, 0).ok()?;
+    // proc_pid_statm(5): the size, the resident pages, and those of them that belong to files.
+    let mut pages = str::from_utf8(buffer.get(..length)?).ok()?.split(' ').map(str::parse::<u64>);
+    let (resident, of_files) = (pages.nth(1)?.ok()?, pages.next()?.ok()?);
+    resident.saturating_sub(of_files).checked_mul(rustix::param::page_size() as u64)
+}
+
+/// Keeps the kernel from backing this process with huge pages, in which freed memory stays
+/// resident.
+pub fn disable_huge_pages() {
+    // This fails only on a kernel that has none.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
 /// How many cores this process may use. Limits of containers count.

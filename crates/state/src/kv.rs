@@ -21,7 +21,7 @@ use crate::command::txn::{KeyRange, KeySnapshot};
 /// Memory of a key, besides its bytes and its value: 32 bytes in tree nodes that are about 60 %
 /// full, 64 before the value in its buffer, and what the allocator adds to buffers of usual
 /// size.
-const KEY_OVERHEAD_BYTES: u64 = 192;
+pub(super) const KEY_OVERHEAD_BYTES: u64 = 192;
 /// Entries up to this size are hashed in one call.
 const SHORT_BYTES: usize = 512;
 

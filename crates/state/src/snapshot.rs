@@ -22,11 +22,11 @@ use bitacora_types::{
 use bytes::{Bytes, BytesMut};
 
 pub(crate) use self::decode::insert_ascending;
-pub use self::decode::{JoinFn, decode, decode_with_join, verify};
+pub use self::decode::{JoinFn, Summary, decode, decode_with_join, keys_bytes_above, verify};
 
 use super::changes::KeyChange;
 use super::dedup::WriteRecord;
-use super::kv::StateView;
+use super::kv::{KEY_OVERHEAD_BYTES, StateView};
 use super::leases::Lease;
 use super::tokens::Token;
 use crate::Owner;
@@ -126,6 +126,11 @@ pub fn encoded_len(view: &StateView, extra: &[u8]) -> u64 {
     ];
     let fixed = fixed.into_iter().map(|(count, bytes)| count.saturating_mul(bytes));
     fixed.chain(content).fold(FRAME_BYTES, u64::saturating_add)
+}
+
+/// [`StateView::estimated_bytes`] for so many keys, whose encoding has `length` bytes.
+pub const fn decoded_bytes(keys: u64, length: u64) -> u64 {
+    keys.saturating_mul(KEY_OVERHEAD_BYTES - ENTRY_FIXED_BYTES).saturating_add(length)
 }
 
 /// Whether these chunks of a whole snapshot match the checksum at its end. Unlike [`decode`], this

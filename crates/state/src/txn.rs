@@ -223,6 +223,21 @@ impl Executor<'_> {
     }
 }
 
+impl TxnResult {
+    /// The memory of the keys and values that it returns, roughly.
+    pub fn estimated_bytes(&self) -> usize {
+        let bytes = |result: &TxnOpResult| match result {
+            TxnOpResult::Got(Some((key, entry))) => item_bytes(key, entry),
+            TxnOpResult::Listed { items, .. } => {
+                items.iter().map(|it| item_bytes(&it.0, &it.1)).sum()
+            }
+            TxnOpResult::Txn(nested) => nested.estimated_bytes(),
+            _ => 0,
+        };
+        self.results.iter().map(bytes).sum()
+    }
+}
+
 fn item_bytes(key: &Key, entry: &KeyEntry) -> usize {
     let bytes = key.as_bytes().len().saturating_add(entry.value().stored_bytes().len());
     bytes.saturating_add(ITEM_OVERHEAD_BYTES)

@@ -96,6 +96,7 @@ label! { /// An injected fault that lasts for some time. A crash does not.
 label! { /// A resource that tenants share.
 "resource" Resource {
     Memory = "memory", Sockets = "sockets", Work = "work", Scans = "scans",
+    ProcessMemory = "process_memory",
 } }
 label! { /// Why a message from another node was refused.
 "reason" RefusedReason {

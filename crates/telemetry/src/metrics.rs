@@ -356,6 +356,10 @@ table! {
              otherwise 0.";
         storage: Gauge [StorageComponent] = "bitacora_storage_size_bytes"
             "Size of this node's files, including preallocated log segments.";
+        memory: Gauge [] = "bitacora_memory_used_bytes"
+            "Resident memory of the process without the page cache; 0 on systems other than Linux.";
+        memory_max: Gauge [] = "bitacora_memory_max_bytes"
+            "`memory_max_bytes`. From 80 % of it on, the node refuses new requests except deletes.";
         insecure: Gauge [] = "bitacora_config_insecure"
             "Who may use this node without authentication: 0 nobody, 1 clients, 2 clients and \
              nodes. A node that only its own machine can reach has 0.";

@@ -380,6 +380,17 @@ groups:
           description: "At the limit, the leader refuses writes with status 507. Deletes always work. First find out which keys grow."
           runbook: docs/runbooks/BitacoraStateNearlyFull.md
 
+      - alert: BitacoraMemoryHigh
+        expr: |
+          bitacora_memory_used_bytes{job="bitacora"} >= 0.75 * bitacora_memory_max_bytes{job="bitacora"}
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Node {{ $labels.instance }} uses 75% of its memory limit."
+          description: "From 80% on, the node refuses new requests except deletes with status 503. First find out whether requests or data take the memory."
+          runbook: docs/runbooks/BitacoraMemoryHigh.md
+
       # The node rejoins automatically in seconds. Its old data stays quarantined until an operator
       # removes it.
       - alert: BitacoraEntriesLost

@@ -113,6 +113,20 @@ tests:
         expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="BitacoraStateNearlyFull",severity="warning",instance="node1"}', value: 1}]
 
+  - name: memory that stays high, and a short peak
+    interval: 15s
+    input_series:
+      - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
+      - {series: 'bitacora_memory_used_bytes{job="bitacora",cluster="c",instance="node1"}', values: 749x20 750x20}
+      - {series: 'bitacora_memory_used_bytes{job="bitacora",cluster="c",instance="node2"}', values: 100x30 900x2 100x7}
+      - {series: 'bitacora_memory_max_bytes{job="bitacora",cluster="c",instance="node1"}', values: 1000x40}
+      - {series: 'bitacora_memory_max_bytes{job="bitacora",cluster="c",instance="node2"}', values: 1000x40}
+    promql_expr_test:
+      - {eval_time: 4m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
+      - eval_time: 8m
+        expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
+        exp_samples: [{labels: '{alertname="BitacoraMemoryHigh",severity="warning",instance="node1"}', value: 1}]
+
   - name: apply lags behind commit
     interval: 15s
     input_series:

@@ -332,7 +332,7 @@ impl<F: Feed> FeedStream<F> {
 
     /// Serves a request, or else one ready subscription.
     async fn produce(&mut self) -> Result<Chunks, StoreError> {
-        self.budget.wait_for_memory().await;
+        self.budget.wait_for_memory().await?;
         let mut chunks = no_chunks();
         if self.feed.has_request(&self.subscriber) {
             chunks = Box::new(self.feed.respond(&mut self.subscriber).await?.into_iter());

@@ -55,8 +55,8 @@ impl Transfer {
     }
 
     /// Runs `encode` on another thread, for a view of about `length` bytes that was just taken
-    /// after the entry `at`. The stream ends with an error if the transfer is aborted, or the token is
-    /// revoked. It counts as a backup if it is complete and `is_current`.
+    /// after the entry `at`. The stream ends with an error if the transfer is aborted, or the
+    /// token is revoked. It counts as a backup if it is complete and `is_current`.
     pub(crate) fn start<T: Send + 'static>(
         self,
         (at, length): (Index, u64),

@@ -46,6 +46,7 @@ pub(crate) async fn propose(
     options: &WriteOptions,
     routing: &Routing<'_>,
 ) -> Result<Receipt, ApiError> {
+    check_memory(&options.budget, std::slice::from_ref(command))?;
     let _permit = charge_elements(&options.budget, command)?;
     let _pending = app.metrics.api.proposals_pending.increment_scoped();
     let send = |leader| proposals::send(app, leader, command, options);
@@ -60,6 +61,7 @@ pub(crate) async fn propose_each(
     options: &WriteOptions,
     routing: &Routing<'_>,
 ) -> Result<Vec<Result<Position, ApiError>>, ApiError> {
+    check_memory(&options.budget, commands)?;
     let _permit = options.budget.overdraw(commands.len() * GROUP_COMMAND_BYTES);
     let _pending = app.metrics.api.proposals_pending.increment_scoped();
     let convert = |results: Vec<Result<_, StoreError>>| {
@@ -68,6 +70,11 @@ pub(crate) async fn propose_each(
     let write = || app.store.write_each(commands, options).map_ok(convert);
     let send = |leader| proposals::send_group(app, leader, commands, options);
     route::run_on_leader(app, routing, write, send).await
+}
+
+/// Near the memory limit of the process, only deletes pass.
+fn check_memory(budget: &Budget, commands: &[Command]) -> Result<(), Exhausted> {
+    if commands.iter().all(Command::is_delete) { Ok(()) } else { budget.check_process_memory() }
 }
 
 /// Charges the conditions and operations of a transaction, which take more memory than their text.

@@ -158,6 +158,7 @@ pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<Reply<TxnResp
     );
     let store = &call.app.store;
     if request.is_read_only() {
+        call.budget.check_process_memory()?;
         store.check_rights(call.access.principal().as_ref(), &command)?;
         let max = INLINE_KEYS_MAX as u64;
         let is_heavy = store.with_state(|state| state.apply_cost(&command, max)) == max;

@@ -128,7 +128,7 @@ pub(super) fn keep_alive_stream(app: App, request: Request) -> Result<Response, 
     let leaderless_max = call::requires_leader(&head.headers).then(|| call::leaderless_max(&app));
     let call = Call::new(app, head);
     // A stream holds its memory for long, so it leaves the reserve to unlock and revoke.
-    call.budget.with_class(Class::Regular).admit()?;
+    call.budget.with_class(Class::Regular).check_share()?;
     let requests = MessageStream::new(body, &call.budget)?;
     let stream = KeepAliveStream { call, requests, leaderless_max };
     let frames = stream::unfold(Some(stream), async |stream| {

@@ -216,7 +216,7 @@ impl<'a> Waiter<'a> {
         let Outcome::Put { previous } = outcome else { return Ok(WriteOutcome::NotApplied) };
         let (set_at, mut seen) = (position.index, position.index);
         loop {
-            // An earlier call may have the lock with this key, unless a client is still ahead (EK2).
+            // An earlier call may have the lock with this key, unless a client is ahead (EK2).
             let mut ahead = None;
             if previous.is_some() {
                 app.store.wait_until_applied(seen, deadline).await?;

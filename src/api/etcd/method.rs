@@ -77,7 +77,7 @@ methods! {
         "etcdserverpb.KV/DeleteRange" "kv/deleterange";
     Txn             Write  Large AnyKey        Regular
         "etcdserverpb.KV/Txn" "kv/txn";
-    Compact         Write  Small WriteAnyKey   Regular
+    Compact         Write  Small WriteAnyKey   Critical
         "etcdserverpb.KV/Compact" "kv/compaction";
     Watch           Stream Small AnyKey        LongLived
         "etcdserverpb.Watch/Watch" "watch";

@@ -126,7 +126,9 @@ mod tests {
         let inbox = Inbox::new(None, Arc::new(LengthHandler));
         let metrics = Metrics::new();
         let capacity = bitacora_admission::Capacity { memory_bytes: 0, sockets: 0 };
-        let admission = Admission::new(capacity, Arc::default(), bitacora_tasks::Tasks::new());
+        let memory = bitacora_admission::ProcessMemory::new(0, || None);
+        let admission =
+            Admission::new(capacity, memory, Arc::default(), bitacora_tasks::Tasks::new());
         let (inbox, metrics) = (&inbox, &metrics);
         let part = |at| async move {
             tokio::time::sleep(Duration::from_secs(1)).await;

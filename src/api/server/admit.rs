@@ -17,11 +17,14 @@ use http_body::{Frame, SizeHint};
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
-use crate::api::common::names::{FORWARDED_BY, FORWARDED_CLASS, FORWARDED_FOR};
+use crate::api::common::names::{FORWARDED_BY, FORWARDED_CLASS, FORWARDED_FOR, PROPOSE_PATH};
 use crate::store::{ErrorCode, WriteOutcome};
 
 /// The fixed charge of a request covers a response of this size.
 const SMALL_RESPONSE_BYTES: u64 = 4 << 10;
+/// Only the body of these requests shows whether they just delete. So `common/write.rs` checks the
+/// memory of the process for them.
+const COMMAND_PATHS: [&str; 4] = ["/v1/txn", "/v1/batch", "/v3/kv/txn", PROPOSE_PATH];
 
 /// The connection of a request. In a simulation there is none.
 #[derive(Clone)]
@@ -43,7 +46,9 @@ pub(super) async fn run<F: Future<Output = Response>>(
         Some(Client { account, .. }) => account.budget(tenant, class),
         None => app.admission.open_account(tenant.clone()).budget(tenant, class),
     };
-    let refusal = refusal.or_else(|| budget.admit().err().map(refusal_error));
+    let may_be_delete = COMMAND_PATHS.contains(&request.uri().path());
+    let admit = if may_be_delete { Budget::check_share } else { Budget::admit };
+    let refusal = refusal.or_else(|| admit(&budget).err().map(refusal_error));
     request.extensions_mut().insert(budget.clone());
     // A write may have been proposed.
     let interrupted = |error: ApiError| {

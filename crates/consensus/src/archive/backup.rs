@@ -216,20 +216,24 @@ pub struct VerifiedBackup {
     pub header: BackupHeader,
     /// Its state.
     pub state: State,
+}
+
+/// A backup that was verified without loading its state.
+pub struct BackupSummary {
+    /// Its header.
+    pub header: BackupHeader,
+    /// What its state contains.
+    pub state: snapshot::Summary,
     /// Its length in bytes.
     pub bytes: u64,
 }
 
-impl VerifiedBackup {
-    /// A fingerprint of the keys, as in `GET /heartbeat`.
-    pub fn state_hash(&self) -> String {
-        self.state.current().hash().to_string()
-    }
-
-    /// Bytes of keys and values.
-    pub fn key_value_bytes(&self) -> u64 {
-        let view = self.state.current();
-        view.key_bytes().saturating_add(view.value_bytes())
+impl BackupHeader {
+    fn check_content(&self, applied: Option<Position>, keys: u64) -> Result<(), BackupError> {
+        if applied.map(|at| (at.term.get(), at.index.get())) != Some((self.term, self.index)) {
+            return Err(BackupError::Mismatch("index"));
+        }
+        if keys == self.keys { Ok(()) } else { Err(BackupError::Mismatch("number of keys")) }
     }
 }
 
@@ -239,15 +243,17 @@ impl VerifiedBackup {
 /// Returns an error if reading fails, or if the input is not a backup, is corrupt, or has an
 /// unsupported format.
 pub fn read_and_verify(mut reader: impl BufRead) -> Result<VerifiedBackup, BackupError> {
-    let (header, length) = read_header(&mut reader)?;
-    read_state(reader, header, length)
+    let (header, _) = read_header(&mut reader)?;
+    read_state(reader, header)
 }
 
 /// Like [`read_and_verify`], without the memory for the state: see [`snapshot::verify`].
-pub fn verify(reader: impl Read) -> Result<(), BackupError> {
+pub fn verify(reader: impl Read) -> Result<BackupSummary, BackupError> {
     let mut reader = BufReader::with_capacity(READ_BYTES, reader);
-    read_header(&mut reader)?;
-    Ok(snapshot::verify(reader)?)
+    let (header, header_bytes) = read_header(&mut reader)?;
+    let state = snapshot::verify(reader)?;
+    header.check_content(state.applied, state.keys)?;
+    Ok(BackupSummary { bytes: header.snapshot_bytes.saturating_add(header_bytes), header, state })
 }
 
 /// Like [`verify`], for the chunks of a backup.
@@ -263,11 +269,11 @@ pub fn verify_chunks(chunks: impl Iterator<Item = Bytes>) -> Result<(), BackupEr
         }
     }
 
-    verify(ChunkReader(Bytes::new(), chunks))
+    verify(ChunkReader(Bytes::new(), chunks)).map(drop)
 }
 
-/// Returns the header, and its length in bytes.
-fn read_header(mut reader: impl BufRead) -> Result<(BackupHeader, u64), BackupError> {
+/// The first step of [`read_and_verify`]. Returns the header, and its length in bytes.
+pub fn read_header(mut reader: impl BufRead) -> Result<(BackupHeader, u64), BackupError> {
     let line = read_line(&mut reader)?;
     if !line.starts_with(format!("{{\"format\":\"{FORMAT}\"").as_bytes()) {
         return Err(BackupError::NotABackup);
@@ -289,28 +295,24 @@ fn read_header(mut reader: impl BufRead) -> Result<(BackupHeader, u64), BackupEr
     Ok((serde_json::from_slice(&line).map_err(corrupt)?, length))
 }
 
-fn read_state(
+/// The second step of [`read_and_verify`].
+pub fn read_state(
     reader: impl BufRead,
     header: BackupHeader,
-    header_bytes: u64,
 ) -> Result<VerifiedBackup, BackupError> {
     let (state, extra) = snapshot::decode_with_join(reader, u64::MAX, process::run_in_parallel)?;
     let meta = decode_snapshot_meta(extra.clone().into());
     let meta = meta.map_err(|error| BackupError::InvalidHeader(error.to_string()))?;
     let view = state.current();
-    let at = view.applied().map(|at| (at.term.get(), at.index.get()));
-    let meta_position = meta.last_log_id.map(|id| (id.leader_id.term, id.index));
-    if at != Some((header.term, header.index)) || at != meta_position {
+    header.check_content(view.applied(), view.len() as u64)?;
+    if meta.last_log_id.map(|id| (id.leader_id.term, id.index)) != Some((header.term, header.index))
+    {
         return Err(BackupError::Mismatch("index"));
-    }
-    if view.len() as u64 != header.keys {
-        return Err(BackupError::Mismatch("number of keys"));
     }
     if snapshot::encoded_len(view, &extra) != header.snapshot_bytes {
         return Err(BackupError::Mismatch("length"));
     }
-    let bytes = header.snapshot_bytes.saturating_add(header_bytes);
-    Ok(VerifiedBackup { header, state, bytes })
+    Ok(VerifiedBackup { header, state })
 }
 
 /// A line without its newline. An error if there is no newline.
@@ -389,10 +391,9 @@ mod tests {
         }
         let golden = std::fs::read(path).unwrap();
         assert_eq!(sample(), golden);
-        verify(&golden[..]).unwrap();
         let contents = read_and_verify(&golden[..]).unwrap();
         assert_eq!((contents.header.index, contents.header.keys), (4, 3));
-        assert_eq!(contents.bytes, golden.len() as u64);
+        assert_eq!(verify(&golden[..]).unwrap().bytes, golden.len() as u64);
     }
 
     #[test]

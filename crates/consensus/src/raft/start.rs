@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bitacora_config::TimingConfig;
 use bitacora_os::process;
-use bitacora_state::State;
+use bitacora_state::{State, StateView};
 use futures_util::TryStreamExt;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{RaftLogReader, SnapshotPolicy};
@@ -23,7 +23,7 @@ use super::network::outbound::{Network, NetworkContext};
 use super::node::{Inner, Openraft, Raft};
 use super::proposal_gate::ProposalGate;
 use super::read_barrier::ReadBarriers;
-use super::snapshot::files::SnapshotStore;
+use super::snapshot::files::{self, SnapshotStore};
 use super::snapshot::receive::SnapshotReceiver;
 use super::storage::log_storage::LogStorage;
 use super::storage::state_machine::StateMachine;
@@ -60,6 +60,10 @@ impl Raft {
         }
         let replayed = replay(log.clone(), machine.clone()).await;
         replayed.map_err(|error| StartError::Raft(error.to_string()))?;
+        let state_bytes = machine.with_state(StateView::estimated_bytes);
+        if state_bytes > context.state_max_bytes {
+            context.report_oversized_state(state_bytes);
+        }
         let timing = &context.timing;
         let network = Network(NetworkContext {
             context: context.clone(),
@@ -107,13 +111,17 @@ async fn replay(mut log: LogStorage, mut machine: StateMachine) -> io::Result<()
 
 /// Reads the newest snapshot. That may take long, so it does not run on the runtime's thread.
 async fn open_snapshots(
-    context: &Context,
+    context: &Arc<Context>,
     data_dir: &Path,
 ) -> Result<(SnapshotStore, Option<(SnapshotMeta, State)>), StartError> {
     let (disk, data_dir) = (context.os.disk.clone(), data_dir.to_owned());
-    let max_bytes = context.history.total_bytes;
-    let open =
-        move || process::run_at_low_priority(|| SnapshotStore::open(disk, &data_dir, max_bytes));
+    let (max_bytes, shared) = (context.history.total_bytes, context.clone());
+    let open = move || {
+        if let Some((_, file)) = files::newest(&*disk, &data_dir, 0)? {
+            file.report_if_oversized(&shared);
+        }
+        process::run_at_low_priority(|| SnapshotStore::open(disk, &data_dir, max_bytes))
+    };
     let opened = context.tasks.spawn_blocking("snapshot-open", open).await;
     opened.map_err(io::Error::other)?
 }

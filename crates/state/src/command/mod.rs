@@ -21,7 +21,7 @@ pub use self::token::{NewToken, Principal, TokenChange, TokenExpiry, TokenOutcom
 
 use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Value, WriteId};
 
-use self::txn::{KeyRange, Txn, TxnError, TxnResult};
+use self::txn::{KeyRange, Txn, TxnError, TxnOp, TxnResult};
 
 /// A command with the data that the leader adds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -162,6 +162,26 @@ impl Command {
             }
             Self::Txn(txn) => txn.growth(),
         }
+    }
+
+    /// Whether it may remove keys or history, and sets no key.
+    pub fn is_delete(&self) -> bool {
+        use TxnOp::{Add, Compact, Delete, Grant, Put, Revoke, Update};
+        match self.without_write_id() {
+            Self::Txn(txn) => {
+                txn.has_op(|op| matches!(op, Delete { .. } | Revoke { .. } | Compact { .. }))
+                    && !txn.has_op(|op| {
+                        matches!(op, Put { .. } | Update { .. } | Add { .. } | Grant { .. })
+                    })
+            }
+            command => matches!(command, Self::Delete { .. }),
+        }
+    }
+
+    /// Whether its outcome may have values.
+    pub fn returns_values(&self) -> bool {
+        let is_read = |op: &TxnOp| matches!(op, TxnOp::Get { .. } | TxnOp::List { .. });
+        matches!(self.without_write_id(), Self::Txn(txn) if txn.has_op(is_read))
     }
 
     /// The command itself, without the id of its write.

@@ -6,11 +6,11 @@ use std::sync::mpsc::{self, Sender};
 
 use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, LeaseId, Position, Term, Value, WriteId};
 
-use super::{ENTRY_FIXED, MAGIC, SnapshotError};
+use super::{ENTRY_FIXED, MAGIC, SnapshotError, decoded_bytes};
 use crate::changes::{ChangeHistory, HistoryLimit, KeyChange};
 use crate::command::{Format, TokenOutcome, decode_outcome, decode_token};
 use crate::dedup::{WriteRecord, record_digest};
-use crate::kv::{StateView, entry_digest, with_digest};
+use crate::kv::{KEY_OVERHEAD_BYTES, StateHash, StateView, entry_digest, with_digest};
 use crate::leases::{Lease, lease_digest};
 use crate::tokens::Tokens;
 use crate::{Owner, State};
@@ -61,14 +61,29 @@ pub fn decode_with_join(
     input.finish().map(|()| (State { current: view }, extra))
 }
 
+/// What [`verify`] has found.
+#[derive(Debug, Clone, Copy)]
+pub struct Summary {
+    /// The position of the last entry.
+    pub applied: Option<Position>,
+    /// Number of keys.
+    pub keys: u64,
+    /// Bytes of keys and values.
+    pub key_value_bytes: u64,
+    /// The hash of the state.
+    pub hash: StateHash,
+}
+
 /// Decodes a snapshot and checks its state hash and its checksum, without the memory for its state.
 /// The hash was computed when each key was written, so this also finds values that have changed in
 /// memory since. `reader` should be buffered.
-pub fn verify(reader: impl Read) -> Result<(), SnapshotError> {
+pub fn verify(reader: impl Read) -> Result<Summary, SnapshotError> {
     let (mut input, mut view, _) = Decoder::open(reader)?;
     let (applied, mut sum) = (view.applied(), 0_u128);
     let mut add = |digest| sum = sum.wrapping_add(digest);
-    input.entries(applied, |key, entry| add(entry_digest(&key, &entry)))?;
+    let keys = input.key_count()?;
+    let key_value_bytes =
+        input.entries(keys, applied, |key, entry| add(entry_digest(&key, &entry)))?;
     input.writes(applied, |owner, id, record| {
         add(record_digest(owner, &id, &record));
         Some(())
@@ -76,7 +91,17 @@ pub fn verify(reader: impl Read) -> Result<(), SnapshotError> {
     input.leases(applied, |id, lease| add(lease_digest(id, lease)))?;
     input.tokens_and_hash(&mut view, sum)?;
     input.changes(&view, 0)?;
-    input.finish()
+    input.finish()?;
+    Ok(Summary { applied, keys, key_value_bytes, hash: view.hash().with_digests(sum) })
+}
+
+/// The memory that the keys of a snapshot of `length` bytes would take, if it exceeds `max_bytes`.
+/// Keeps none of them, and reads only the header if that proves them smaller.
+pub fn keys_bytes_above(reader: impl Read, length: u64, max_bytes: u64) -> Option<u64> {
+    let (mut input, view, _) = Decoder::open(reader).ok()?;
+    let keys = input.key_count().ok().filter(|keys| decoded_bytes(*keys, length) > max_bytes)?;
+    let content_bytes = input.entries(keys, view.applied(), |_, _| {}).ok()?;
+    Some(keys * KEY_OVERHEAD_BYTES + content_bytes).filter(|bytes| *bytes > max_bytes)
 }
 
 struct Decoder<R> {
@@ -211,7 +236,8 @@ impl<R: Read> Decoder<R> {
         let mut group = Vec::new();
         // The receiver lives longer than this function.
         let send = |group| drop(to.send(group));
-        self.entries(applied, |key, entry| {
+        let count = self.key_count()?;
+        self.entries(count, applied, |key, entry| {
             group.push((key, entry));
             if group.len() == GROUP_ENTRIES {
                 send(std::mem::take(&mut group));
@@ -221,15 +247,20 @@ impl<R: Read> Decoder<R> {
         Ok(())
     }
 
-    /// Reads and checks the keys.
+    fn key_count(&mut self) -> Result<u64, SnapshotError> {
+        self.u64("number of entries")
+    }
+
+    /// Reads and checks the keys. Returns the bytes of keys and values.
     fn entries(
         &mut self,
+        count: u64,
         applied: Option<Position>,
         mut visit: impl FnMut(Key, KeyEntry),
-    ) -> Result<(), SnapshotError> {
+    ) -> Result<u64, SnapshotError> {
         // The empty start value is smaller than every key.
-        let mut last = Vec::new();
-        for _ in 0..self.u64("number of entries")? {
+        let (mut last, mut bytes) = (Vec::new(), 0);
+        for _ in 0..count {
             let (key, entry) = self.entry()?;
             let is_valid = |entry: &KeyEntry| {
                 let KeyMetadata { create_index, modify_index, .. } = entry.metadata();
@@ -244,9 +275,10 @@ impl<R: Read> Decoder<R> {
             }
             last.clear();
             last.extend_from_slice(key.as_bytes());
+            bytes += (last.len() + entry.value().stored_bytes().len()) as u64;
             visit(key, entry);
         }
-        Ok(())
+        Ok(bytes)
     }
 
     /// `visit` returns `None` to refuse a write.

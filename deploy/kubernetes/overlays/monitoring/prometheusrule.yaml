@@ -498,6 +498,17 @@ spec:
             description: "At the limit, the leader refuses writes with status 507. Deletes always work. First find out which keys grow."
             runbook: docs/runbooks/BitacoraStateNearlyFull.md
 
+        - alert: BitacoraMemoryHigh
+          expr: |
+            bitacora_memory_used_bytes{job="bitacora"} >= 0.75 * bitacora_memory_max_bytes{job="bitacora"}
+          for: 1m
+          labels:
+            severity: warning
+          annotations:
+            summary: "Node {{ $labels.instance }} uses 75% of its memory limit."
+            description: "From 80% on, the node refuses new requests except deletes with status 503. First find out whether requests or data take the memory."
+            runbook: docs/runbooks/BitacoraMemoryHigh.md
+
         # The node rejoins automatically in seconds. Its old data stays quarantined until an operator
         # removes it.
         - alert: BitacoraEntriesLost
@@ -595,8 +606,8 @@ spec:
           labels:
             severity: warning
           annotations:
-            summary: "Node {{ $labels.instance }}: the client-facing certificate expires in {{ $value | humanizeDuration }}."
-            description: "After that, clients refuse to connect to this node. Other nodes are not affected. First replace the certificate: the node needs no restart."
+            summary: "Node {{ $labels.instance }}: a certificate in {{ $labels.option }} expires in {{ $value | humanizeDuration }}."
+            description: "After that, its clients cannot connect to this node. Other nodes are not affected. First replace the certificate: the node needs no restart."
             runbook: docs/runbooks/BitacoraCertificateExpires.md
 
         - alert: BitacoraTokenExpires

@@ -93,7 +93,7 @@ async fn own_outcome(
 /// Whether the result has no values, which could be megabytes.
 fn has_small_result(command: &Command) -> bool {
     match command.without_write_id() {
-        Command::Txn(txn) => !txn.has_op(|op| matches!(op, TxnOp::Get { .. } | TxnOp::List { .. })),
+        Command::Txn(_) => !command.returns_values(),
         command => matches!(command, Command::Put { .. } | Command::Delete { .. }),
     }
 }

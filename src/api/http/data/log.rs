@@ -99,7 +99,7 @@ struct LogFeed {
 impl LogFeed {
     /// Encodes at most `limit` entries. Also returns the index to continue at.
     async fn page(&self, from: Option<Index>, limit: usize) -> Result<(Bytes, Index), StoreError> {
-        self.budget.wait_for_memory().await;
+        self.budget.wait_for_memory().await?;
         let (store, encoder) = (&self.app.store, self.encoder.clone());
         let behind = store.next_index().get().saturating_sub(from.unwrap_or_default().get());
         let is_short = encoder.keys.is_none() || behind <= FOLLOW_PAGE_LEN as u64;

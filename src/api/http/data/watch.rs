@@ -174,13 +174,17 @@ impl Feed for WatchFeed {
     /// Sends a page of the first state. It comes from the history: a view would keep all old values
     /// for as long as the client reads.
     async fn respond(&mut self, _: &mut Subscriber) -> Result<Option<Bytes>, StoreError> {
-        let Some((keys, after)) = self.state.take() else { return Ok(None) };
+        let Some((keys, after)) = self.state.clone() else { return Ok(None) };
         let at = after.previous().unwrap_or_default();
         let (range, deadline) = (keys.clone(), Instant::now() + TIMEOUT_MAX);
         let query =
             ListQuery { keys: range, limit: STATE_LINE_KEYS, folders_after: None, at: Some(at) };
         let list = move |store: &Store| store.list(&query, Consistency::Stale).map(|it| it.value);
         let page = read::run_blocking(&self.app, &self.budget, deadline, list).await??;
+        if !self.budget.has_memory() {
+            // Other streams have taken it during the read. The page is read again later.
+            return Ok(None);
+        }
         self.state = page.next.map(|next| (keys.intersect(next.as_bytes().to_vec(), None), after));
         let items = page.items.iter().map(|(key, entry)| item(key, entry, false));
         let state = WatchLine::State { state: items.collect() };

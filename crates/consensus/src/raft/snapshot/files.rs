@@ -24,6 +24,7 @@ use bitacora_state::snapshot::{self, SnapshotError};
 use bitacora_state::{State, StateView};
 use bytes::Bytes;
 
+use crate::context::Context;
 use crate::identity::{SNAPSHOT_SUFFIX as SUFFIX, SNAPSHOTS_DIR, TEMP_SUFFIX};
 use crate::raft::codec;
 use crate::raft::error::StartError;
@@ -68,6 +69,16 @@ impl SnapshotFile {
             state: Arc::default(),
             is_corrupt: Arc::default(),
             verified_at: Arc::default(),
+        }
+    }
+
+    /// Call this before the snapshot is decoded: see [`Context::oversized_bytes`]. Blocks.
+    pub(crate) fn report_if_oversized(&self, context: &Context) {
+        let reader = BufReader::new(FileReader::new(&*self.file));
+        if let Some(bytes) =
+            snapshot::keys_bytes_above(reader, self.length, context.oversized_bytes())
+        {
+            context.report_oversized_state(bytes);
         }
     }
 

@@ -107,8 +107,10 @@ impl Raft {
     ) -> Result<(), Refusal> {
         let stop = self.inner.context.tasks.stop_token();
         let (shared, meta) = (installation.clone(), installation.id.meta.clone());
+        let context = self.inner.context.clone();
         let decode = move || {
             process::run_at_low_priority(|| {
+                received.report_if_oversized(&context);
                 received.into_decoded(&shared.id.meta, &|at| shared.report_decoded_bytes(at))
             })
         };

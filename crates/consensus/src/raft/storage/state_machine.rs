@@ -338,7 +338,11 @@ impl StateMachine {
     /// Changes the state, and records that `entry` is applied.
     fn change_state<T>(&self, entry: Entry, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = AbortOnPanicGuard::new(self.shared.state.write());
+        let (context, before) = (&self.shared.context, state.current().estimated_bytes());
         let result = change(&mut state);
+        if (before..state.current().estimated_bytes()).contains(&context.oversized_bytes()) {
+            context.report_oversized_state(state.current().estimated_bytes());
+        }
         // Locked before the state is unlocked, so that `view_with_snapshot_meta` returns values
         // that belong together.
         let mut last = self.last();

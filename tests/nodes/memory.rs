@@ -1,0 +1,107 @@
+//! A node stays within `memory_max_bytes`. `tests/e2e/test_soak.py` tests that under a real limit.
+
+use serde_json::json;
+
+use crate::support::cluster::{Cluster, LEAST_MEMORY, Node};
+use crate::support::http::{Connection, delete, get, post, put};
+use crate::support::{WAIT_TIMEOUT, eventually};
+use crate::tenants::{open_streams, wait_until_shed};
+
+const MEMORY: [&str; 2] = ["--memory-max-bytes", "134217728"];
+
+/// Checks the peak since the start, without the pages of the program.
+#[track_caller]
+fn assert_within_limit(node: &Node) {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
+    let kib = |name| {
+        let (_, rest) = status.split_once(name).unwrap();
+        rest.split_whitespace().next().unwrap().parse::<u64>().unwrap()
+    };
+    let peak_mib = (kib("VmHWM:") - kib("RssFile:")) >> 10;
+    assert!(peak_mib < 128, "{} has used {peak_mib} MiB", node.name);
+}
+
+fn put_megabytes(node: &Node, keys: impl Iterator<Item = u32>) {
+    for key in keys {
+        node.send(&put(format!("/v1/kv/k{key}"), vec![b'v'; 1_000_000])).expect_status(200);
+    }
+}
+
+#[test]
+fn a_catch_up_and_a_restart_stay_within_the_limit() {
+    let mut cluster = Cluster::start(3, &MEMORY);
+    let (leader, away) = (cluster.leader(), cluster.followers()[0]);
+    cluster.nodes[away].kill();
+    put_megabytes(&cluster.nodes[leader], (0..150).map(|n| n % 20));
+    for _ in 0..2 {
+        cluster.nodes[away].start();
+        cluster.wait_all_caught_up();
+        cluster.running().for_each(assert_within_limit);
+        cluster.nodes[away].stop();
+    }
+}
+
+#[test]
+fn unread_watches_of_the_state_are_charged() {
+    let cluster = Cluster::start(1, &MEMORY);
+    let node = &cluster.nodes[0];
+    put_megabytes(node, 0..2);
+    let _held = open_streams(node, 160, "GET", "/v1/watch?state=true", "none");
+    wait_until_shed(node, "address:127.0.0.1");
+    // Each watch that waits is refused twenty times a second.
+    let is_settled = || node.metric("bitacora_admission_shed_total", "") > 5000.0;
+    eventually("the watches wait", WAIT_TIMEOUT, || is_settled().then_some(()));
+    assert!(node.metric("bitacora_admission_memory_bytes", "") < 30e6);
+    assert_within_limit(node);
+}
+
+#[test]
+fn results_that_wait_for_acknowledgements_are_charged_also_if_they_are_repeated() {
+    let txn = json!({"then": [{"op": "update", "key": "k0"}, {"op": "get", "key": "k0"}]});
+    let new = post("/v1/txn?acks=all&timeout=60s", txn.to_string());
+    for request in [new.clone().header("Idempotency-Key", "same"), new] {
+        let mut cluster = Cluster::start(3, &MEMORY);
+        let (leader, away) = (cluster.leader(), cluster.followers()[0]);
+        cluster.nodes[away].kill();
+        let leader = &cluster.nodes[leader];
+        put_megabytes(leader, 0..1);
+        let mut held: Vec<_> = (0..60).map(|_| Connection::open(leader.port).unwrap()).collect();
+        // The node may close connections.
+        held.iter_mut().for_each(|connection| drop(connection.send(&request.encode())));
+        let is_refused = || leader.log_text().contains("memory for requests").then_some(());
+        eventually("the client is refused", WAIT_TIMEOUT, is_refused);
+        assert_within_limit(leader);
+    }
+}
+
+#[test]
+fn a_node_with_too_much_data_says_so_and_accepts_only_deletes_until_it_has_memory() {
+    let mut cluster = Cluster::start(1, &["--snapshot-entries", "50"]);
+    let node = &mut cluster.nodes[0];
+    put_megabytes(node, 0..70);
+    let restore = "BITACORA_MEMORY_MAX_BYTES=67108864 bitacora restore - --data-dir restored";
+    let (_, warning) = node.shell(&format!("bitacora backup - | {restore}"), 0);
+    assert!(warning.contains("above 268 MiB, but it is 64 MiB"), "{warning}");
+    node.stop();
+    node.set_flag(LEAST_MEMORY[0], LEAST_MEMORY[1]);
+    node.start();
+    cluster.wait_until_ready();
+    let node = &cluster.nodes[0];
+    assert!(node.log_text().contains("state_too_large"));
+    assert!(node.send(&get("/v1/cluster/doctor")).text().contains("memory_high"));
+    assert!(node.metric("bitacora_memory_used_bytes", "") > 70e6);
+    for request in [
+        get("/v1/kv/k1"),
+        put("/v1/kv/k1", ""),
+        post("/v1/txn", r#"{"then":[{"key":"k1","value":""}]}"#),
+        post("/v3/kv/txn", r#"{"success":[{"request_range":{"key":"azE="}}]}"#),
+    ] {
+        assert!(node.send(&request).expect_status(503).text().contains("near its memory limit"));
+    }
+    node.send(&delete("/v1/kv/k0")).expect_status(200);
+    let txn = r#"{"success":[{"request_delete_range":{"key":"azE="}}]}"#;
+    node.send(&post("/v3/kv/txn", txn)).expect_status(200);
+    node.shell("bitacora del --prefix k", 0);
+    let is_accepted = || (node.send(&put("/v1/kv/k", "")).status == 200).then_some(());
+    eventually("writes resume", WAIT_TIMEOUT, is_accepted);
+}
