@@ -1,4 +1,4 @@
-//! The measured memory of the process. The ledger knows only estimates, and only of what is charged.
+//! The measured memory of the process. The ledger knows only estimates of what is charged.
 
 use std::sync::Mutex;
 use std::time::Duration;

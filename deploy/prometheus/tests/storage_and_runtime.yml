@@ -235,14 +235,14 @@ tests:
     interval: 1m
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
-      - {series: 'bitacora_tls_certificate_expires_seconds{job="bitacora",cluster="c",instance="node1"}', values: 1210200x30}
-      - {series: 'bitacora_tls_certificate_expires_seconds{job="bitacora",cluster="c",instance="node2"}', values: 2592000x30}
-      - {series: 'bitacora_tls_certificate_expires_seconds{job="bitacora",cluster="c",instance="node3"}', values: 0x30}
+      - {series: 'bitacora_tls_certificate_expires_seconds{job="bitacora",cluster="c",instance="node1",option="tls_cert"}', values: 1210200x30}
+      - {series: 'bitacora_tls_certificate_expires_seconds{job="bitacora",cluster="c",instance="node2",option="tls_cert"}', values: 2592000x30}
+      - {series: 'bitacora_tls_certificate_expires_seconds{job="bitacora",cluster="c",instance="node3",option="tls_cert"}', values: 0x30}
     promql_expr_test:
       - {eval_time: 9m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
       - eval_time: 15m
         expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
-        exp_samples: [{labels: '{alertname="BitacoraCertificateExpires",severity="warning",instance="node1"}', value: 1}]
+        exp_samples: [{labels: '{alertname="BitacoraCertificateExpires",severity="warning",instance="node1",option="tls_cert"}', value: 1}]
 
   # 7 days are 604800 s.
   - name: a token expires in 7 days and 10 minutes, and is then renewed
