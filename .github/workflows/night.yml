@@ -19,7 +19,7 @@ jobs:
       volumes:
         - /dev:/dev
         - /var/lib/docker
-    timeout-minutes: 120
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/prepare

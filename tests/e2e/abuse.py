@@ -9,27 +9,22 @@ import contextlib
 import functools
 import http.client
 import json
-import os
 import resource
 import selectors
 import socket
 import struct
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from cluster import (
-    BINARY,
     TIMEOUT_S,
     Node,
-    bitacora,
     eventually,
-    free_ports,
-    peers_option,
-    wait_until_ready,
 )
+from limited import LimitedCluster
 
 MEMORY_MAX_BYTES = 512 << 20
 BODY_MAX_BYTES = 3 << 20
@@ -296,51 +291,15 @@ def attack(port: int, scripts: list[Script], duration_s: float) -> None:
     selector.close()
 
 
-@contextlib.contextmanager
-def memory_cgroup(name: str) -> Iterator[Path]:
-    """A new cgroup of version 1 or 2 with `MEMORY_MAX_BYTES`, without swap. Needs root."""
-    groups = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().split())
-    if "memory" in groups:
-        parent = Path("/sys/fs/cgroup/memory" + groups["memory"])
-        settings = {"memory.limit_in_bytes": MEMORY_MAX_BYTES, "memory.swappiness": 0}
-    else:
-        # In version 2, a group with processes cannot have children with controllers.
-        parent = Path("/sys/fs/cgroup")
-        settings = {"memory.max": MEMORY_MAX_BYTES, "memory.swap.max": 0}
-    group = parent / f"bitacora-{os.getpid()}-{name}"
-    group.mkdir()
-    try:
-        for file, value in settings.items():
-            (group / file).write_text(str(value))
-        yield group
-    finally:
-        group.rmdir()
-
-
-class Arena(contextlib.ExitStack):
-    """Three nodes with a secret, each in a cgroup, with the tokens and the attacker's keys."""
+class Arena(LimitedCluster):
+    """Three nodes with the tokens and the attacker's keys."""
 
     def __init__(self, directory: Path) -> None:
-        super().__init__()
         _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
         resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-        with contextlib.ExitStack() as stack:
-            self._start(directory, stack)
-            self.push(stack.pop_all())
+        super().__init__(directory, MEMORY_MAX_BYTES)
 
-    def _start(self, directory: Path, stack: contextlib.ExitStack) -> None:
-        secret, ports, self.nodes = directory / "secret", free_ports(3), []
-        bitacora("secret", "new", "--file", secret)
-        self.admin = bitacora("secret", "admin-token", secret).strip()
-        options = (*peers_option(ports), "--cluster-secret-file", secret)
-        for name, port in zip(("node1", "node2", "node3"), ports, strict=True):
-            # The node must find the limit of its cgroup by itself.
-            group, launcher = stack.enter_context(memory_cgroup(name)), directory / f"{name}.sh"
-            launcher.write_text(f'#!/bin/sh\necho $$ >{group}/cgroup.procs && exec {BINARY} "$@"\n')
-            launcher.chmod(0o755)
-            node = Node(directory, *options, name=name, port=port, binary=launcher)
-            self.nodes.append(stack.enter_context(node))
-        wait_until_ready(*(node.url for node in self.nodes))
+    def prepare(self) -> None:
         self.victim_token = self._create_token("app", {"read": ["app/"], "write": ["app/"]})
         self.tokens = [self._create_token(f"evil-{name}", it) for name, it in RIGHTS.items()]
         # The start of the log is then only on disk, and the history has large values.
@@ -351,36 +310,6 @@ class Arena(contextlib.ExitStack):
 
     def _create_token(self, name: str, rights: dict) -> str:
         return self.call("POST", "/v1/tokens", {"name": name, **rights})["token"]
-
-    def call(self, method: str, path: str, body: bytes | dict | None = None, node=None) -> dict:
-        """A request of the administrator, which must succeed."""
-        body = json.dumps(body).encode() if isinstance(body, dict) else body
-        headers = {"Authorization": f"Bearer {self.admin}"}
-        status, text = (node or self.nodes[0]).request(path, method, body, headers=headers)
-        assert status == 200, f"{method} {path}: {status} {text!r}"
-        return json.loads(text)
-
-    def terms(self) -> list[int]:
-        return [self.call("GET", "/heartbeat", node=node)["term"] for node in self.nodes]
-
-    def leader(self) -> Node:
-        def find() -> Node | None:
-            leads = (
-                n for n in self.nodes if self.call("GET", "/heartbeat", node=n)["role"] == "leader"
-            )
-            return next(leads, None)
-
-        return eventually("a leader", find)
-
-    def peak_memory_bytes(self) -> list[int]:
-        """Of each node, since the last call."""
-        peaks = []
-        for node in self.nodes:
-            assert node.process.poll() is None, f"{node.name} has exited: {node.process.poll()}"
-            process = Path(f"/proc/{node.process.pid}")
-            peaks.append(int((process / "status").read_text().split("VmHWM:")[1].split()[0]) << 10)
-            (process / "clear_refs").write_text("5")
-        return peaks
 
     def weakest_token(self, target: Target) -> str:
         """The first token that the target accepts; the last one if it needs an administrator."""

@@ -1,0 +1,213 @@
+"""Ordinary use kills no node for memory, and loses no write. Takes 15 minutes. Needs root.
+
+The nodes have their defaults, a cluster secret and scheduled backups. BITACORA_SOAK_SEED decides
+what the clients (soak.py) and the operator do; by default, it is the number of the day.
+BITACORA_SOAK_SECONDS is the time under load for each limit.
+"""
+
+import collections
+import itertools
+import logging
+import os
+import random
+import shutil
+import signal
+import subprocess
+import threading
+import time
+from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
+
+import pytest
+
+from cluster import Node, eventually, free_ports, wait_until_ready
+from limited import LimitedCluster
+from soak import HANGING, Counter, Group, Reader, Session, Writer, key_range
+
+SEED = int(os.environ.get("BITACORA_SOAK_SEED", time.time() // 86_400))
+LOAD_S = float(os.environ.get("BITACORA_SOAK_SECONDS", 370))
+RECOVERY_S = 180
+
+
+class Operator:
+    """Disturbs one node at a time. No node may exit unless the operator stops it."""
+
+    def __init__(self, cluster: LimitedCluster, clients: list) -> None:
+        self.cluster, self.clients, self.stopped = cluster, clients, None
+
+    def observe(self, seconds: float) -> None:
+        for client in wait(self.clients, seconds, FIRST_EXCEPTION).done:
+            client.result()
+        for node in self.cluster.nodes:
+            code = node.process.poll()
+            assert node is self.stopped or code is None, f"{node.name} has exited with {code}"
+
+    def is_healthy(self) -> bool:
+        self.observe(0.5)
+        if any(node.request("/readyz")[0] != 200 for node in self.cluster.nodes):
+            return False
+        diagnosis = self.cluster.call("GET", "/v1/cluster/doctor")
+        return diagnosis["may_fail"] == 1 and len(diagnosis["nodes"]) == 3
+
+    def run(self, chance: random.Random) -> None:
+        events = [self.restart, self.crash, self.stay_away, self.hang, self.lose_disk, self.back_up]
+        deadline = time.monotonic() + LOAD_S
+        for number, event in enumerate(itertools.cycle(chance.sample(events, len(events)))):
+            if number >= len(events) and time.monotonic() > deadline:
+                return
+            self.observe(LOAD_S / 15)
+            node, peaks = chance.choice(self.cluster.nodes), self.cluster.peak_memory_bytes()
+            logging.info(
+                "peaks of %s MiB; %s: %s", [it >> 20 for it in peaks], node.name, event.__name__
+            )
+            event(node)
+            eventually("the cluster recovers", self.is_healthy, RECOVERY_S)
+
+    def restart(self, node: Node) -> None:
+        node.stop()
+        assert node.process.returncode == 0
+        node.start()
+
+    def crash(self, node: Node) -> None:
+        node.kill()
+        node.start()
+
+    def stay_away(self, node: Node) -> None:
+        node.kill()
+        self.stopped = node
+        self.observe(LOAD_S / 8)
+        self.stopped = None
+        node.start()
+
+    def hang(self, node: Node) -> None:
+        """Unlike after a restart, the node receives a snapshot while its memory is in use."""
+        HANGING.add(node)
+        node.process.send_signal(signal.SIGSTOP)
+        try:
+            self.observe(LOAD_S / 12)
+        finally:
+            node.process.send_signal(signal.SIGCONT)
+            HANGING.remove(node)
+
+    def lose_disk(self, node: Node) -> None:
+        node.kill()
+        shutil.rmtree(self.cluster.directory / node.name)
+        node.start()
+
+    def back_up(self, node: Node) -> None:
+        """In the node's own cgroup, as with `kubectl exec`. The node may refuse it under load."""
+        command = [f"./{node.name}.sh", "backup", "--force", "--url", node.url, "manual.bitacora"]
+        options = {"cwd": self.cluster.directory, "env": {"BITACORA_TOKEN": self.cluster.admin}}
+
+        def save() -> bool:
+            self.observe(1)
+            code = subprocess.call(command, **options)
+            assert code >= 0, "the command was killed"
+            return code == 0
+
+        eventually("a backup", save, RECOVERY_S)
+
+
+def run_load(cluster: LimitedCluster, sessions: list) -> None:
+    done = threading.Event()
+
+    def work(session) -> None:
+        while not done.is_set():
+            session.step()
+
+    with ThreadPoolExecutor(len(sessions)) as pool:
+        operator = Operator(cluster, [pool.submit(work, session) for session in sessions])
+        try:
+            operator.run(random.Random(SEED + cluster.limit_bytes))
+        finally:
+            done.set()
+    operator.observe(0)
+
+
+def check_groups(session: Session, groups: list[Group]) -> None:
+    """Reads the groups that may exist. The total shows that no deleted one has come back."""
+    present = [it for it in groups if it.acknowledged is not None or it.possible - {None}]
+    for group in present:
+        session.retry(group.check, session)
+
+    def count(folder: str) -> int:
+        return session.grpc("KV/Range", count_only=True, **key_range(folder)).count
+
+    assert count("data") == sum(count(it.folder) if it.possible else it.keys for it in present)
+
+
+def restore_last_backup(cluster: LimitedCluster) -> Node:
+    """Waits for a scheduled backup with all writes, and starts a node from it under the limit."""
+    index, directory = cluster.call("DELETE", "/v1/kv/none")["index"], cluster.directory
+
+    def find():
+        files = (directory / "backups").glob("*.bitacora")
+        return next((it for it in files if int(it.stem.split("-")[1]) >= index), None)
+
+    backup, launcher, port = (
+        eventually("a backup", find, 90),
+        cluster.launcher("new"),
+        free_ports(1)[0],
+    )
+    options = [
+        "--node-id=new",
+        f"--advertise=http://127.0.0.1:{port}",
+        "--data-dir",
+        directory / "new",
+    ]
+    subprocess.check_call([launcher, "restore", backup, *options])
+    node = cluster.enter_context(Node(directory, name="new", port=port, binary=launcher))
+    wait_until_ready(node.url)
+    return node
+
+
+@pytest.mark.timeout(LOAD_S + 600)
+@pytest.mark.parametrize("limit_mib", [256, 1024])
+def test_no_node_is_killed_and_no_write_is_lost(tmp_path, limit_mib):
+    logging.info("BITACORA_SOAK_SEED=%d", SEED)
+    backups = ("--backup-dir=backups", "--backup-interval-ms=20000", "--backups-kept=2")
+    with LimitedCluster(tmp_path, limit_mib << 20, *backups) as cluster:
+        kinds = enumerate([Writer] * 4 + [Reader] * 2 + [Counter])
+        sessions = [kind(cluster.nodes, cluster.admin, f"{SEED}/{n}") for n, kind in kinds]
+        run_load(cluster, sessions)
+        counts = sum((session.counts for session in sessions), collections.Counter())
+        logging.info("%s", dict(counts))
+        expected = {"write", "state_full", "delete", "increment", "ranges", "stream", "etcd_watch"}
+        assert expected <= counts.keys(), "the load has proved too little"
+        groups = [group for it in sessions if isinstance(it, Writer) for group in it.groups]
+        check_groups(Session(cluster.nodes, cluster.admin, ""), groups)
+        check_groups(Session([restore_last_backup(cluster)], cluster.admin, ""), groups)
+        logging.info("peaks of %s MiB", [it >> 20 for it in cluster.peak_memory_bytes()])
+
+
+def test_large_reads_in_a_loop_kill_no_node(tmp_path):
+    with LimitedCluster(tmp_path, 256 << 20) as cluster:
+        for key in range(3):
+            cluster.call("PUT", f"/v1/kv/a{key}", b"v" * 1_000_000)
+
+        def read(seed: int) -> None:
+            session = Session(cluster.nodes[:1], cluster.admin, str(seed))
+            for _ in range(50):
+                session.attempt(
+                    session.http, "POST", "/v3/kv/range", {"key": "YQ==", "range_end": "Yg=="}
+                )
+            assert session.counts["http"] > 25
+
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(read, range(4)))
+        assert max(cluster.peak_memory_bytes()) < cluster.limit_bytes
+
+
+def test_values_that_grow_and_leave_gaps_kill_no_node(tmp_path):
+    """One key in ten stays of each size, so the allocator can return few pages."""
+    with LimitedCluster(tmp_path, 256 << 20) as cluster:
+        session = Session(cluster.nodes, cluster.admin, "")
+        for size in (1100, 1600, 2200, 3200, 4200, 6200, 9000, 17000):
+            for first in range(0, (33 << 20) // (size + 210), 100):
+                keys = (
+                    f"{'old' if n % 10 else 'kept'}/{size}/{n}" for n in range(first, first + 100)
+                )
+                session.attempt(session.http, "POST", "/write", dict.fromkeys(keys, "x" * size))
+            cluster.call("POST", "/v1/txn", {"then": [{"op": "delete", "prefix": "old/"}]})
+        logging.info(
+            "peaks of %s MiB; %s", [it >> 20 for it in cluster.peak_memory_bytes()], session.counts
+        )
