@@ -22,6 +22,7 @@ use bitacora_consensus::members::addresses::{AdvertisedAddresses, RejoinPlan, Re
 use bitacora_consensus::members::bootstrap::new_cluster::{
     BootstrapError, BootstrapHandler, Bootstrapper,
 };
+use bitacora_consensus::raft::Raft;
 use bitacora_consensus::spans::ReplicationSpans;
 use bitacora_consensus::{Consensus, ConsensusParts, Role};
 use bitacora_faults::Faults;
@@ -73,9 +74,10 @@ pub async fn run(
     telemetry.metrics.state.max.set(config.limits.state_max_bytes);
     loop {
         let node = Node::new(config.clone(), os.clone(), environment.clone(), telemetry.clone());
+        let memory = node.admission.process_memory().clone();
         match run_once(node, stop.as_mut()).await? {
             ExitReason::ShutdownRequested => return Ok(()),
-            ExitReason::Restart => {}
+            ExitReason::Restart => memory.wait_until_released().await,
         }
     }
 }
@@ -112,20 +114,37 @@ async fn run_once(node: Node, mut stop: ShutdownSignal<'_>) -> Result<ExitReason
             return Ok(ExitReason::ShutdownRequested);
         }
     };
+    let raft = &running.consensus.raft;
+    let is_follower = || raft.status().role != Role::Leader;
     let exit = tokio::select! {
         () = stop => Ok(ExitReason::ShutdownRequested),
-        reason = running.consensus.raft.wait_for_failure() => Err(NodeError::Consensus(reason)),
+        reason = raft.wait_for_failure() => Err(NodeError::Consensus(reason)),
         reason = running.consensus.cluster.wait_for_removal() => node.handle_removal(reason),
         failure = tasks.wait_for_failure() => Err(NodeError::Task(failure)),
+        () = node.admission.process_memory().wait_until_exhausted(is_follower) => {
+            let exit = restart_for_memory("refusing requests has not freed enough memory");
+            // No more entries must be applied while the connections drain.
+            running.log.stop_waiting_for_space();
+            raft.shutdown().await;
+            Ok(exit)
+        }
     };
     // Decided before the stop. The stop may also fail because of the disk, but that did not stop
     // the node.
     let exit = exit.or_else(|error| match error {
-        NodeError::Consensus(_) | NodeError::Task(_) => node.handle_failure(error),
+        NodeError::Consensus(_) | NodeError::Task(_) => node.handle_failure(raft, error),
         error => Err(error),
     });
     running.stop(&node, matches!(exit, Ok(ExitReason::ShutdownRequested))).await;
     exit
+}
+
+fn restart_for_memory(reason: &str) -> ExitReason {
+    tracing::warn!(
+        event = "memory_restart",
+        "{reason}, so the node restarts from its disk. If this repeats, raise its memory limit"
+    );
+    ExitReason::Restart
 }
 
 struct Node {
@@ -199,11 +218,14 @@ impl Node {
 
     /// openraft stops at an entry that it cannot read. If the snapshot covers that entry, the next
     /// start purges it.
-    fn handle_failure(&self, error: NodeError) -> Result<ExitReason, NodeError> {
+    fn handle_failure(&self, raft: &Raft, error: NodeError) -> Result<ExitReason, NodeError> {
         match self.health.failure() {
             Some(Failure::Corruption(error, entry @ Some(_))) if *entry <= self.covered_index() => {
                 tracing::warn!(event = "log_damaged", error, "the node restarts from its snapshot");
                 Ok(ExitReason::Restart)
+            }
+            None if raft.has_unloaded_snapshot() => {
+                Ok(restart_for_memory("the leader's snapshot does not fit beside the old state"))
             }
             _ => Err(self.root_cause(error)),
         }
@@ -477,6 +499,7 @@ impl Node {
             tasks: self.tasks.clone(),
             metrics: self.metrics.clone(),
             spans,
+            memory: self.admission.process_memory().clone(),
             health: self.health.clone(),
         };
         Ok(Consensus::start(parts).await?)

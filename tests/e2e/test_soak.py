@@ -197,17 +197,18 @@ def test_large_reads_in_a_loop_kill_no_node(tmp_path):
         assert max(cluster.peak_memory_bytes()) < cluster.limit_bytes
 
 
-def test_values_that_grow_and_leave_gaps_kill_no_node(tmp_path):
+@pytest.mark.timeout(600)
+def test_values_that_leave_gaps_neither_kill_a_node_nor_stop_writes_for_ever(tmp_path):
     """One key in ten stays of each size, so the allocator can return few pages."""
     with LimitedCluster(tmp_path, 256 << 20) as cluster:
         session = Session(cluster.nodes, cluster.admin, "")
-        for size in (1100, 1600, 2200, 3200, 4200, 6200, 9000, 17000):
-            for first in range(0, (33 << 20) // (size + 210), 100):
+        delete = {"then": [{"op": "delete", "prefix": "old/"}]}
+        for size in (1100, 1600, 2200, 3200, 4200, 300, 500, 700, 1300, 2700, 5200, 6200, 9000):
+            for first in range(0, (24 << 20) // (size + 210), 100):
                 keys = (
                     f"{'old' if n % 10 else 'kept'}/{size}/{n}" for n in range(first, first + 100)
                 )
-                session.attempt(session.http, "POST", "/write", dict.fromkeys(keys, "x" * size))
-            cluster.call("POST", "/v1/txn", {"then": [{"op": "delete", "prefix": "old/"}]})
-        logging.info(
-            "peaks of %s MiB; %s", [it >> 20 for it in cluster.peak_memory_bytes()], session.counts
-        )
+                session.retry(session.http, "POST", "/write", dict.fromkeys(keys, "x" * size))
+            session.retry(session.http, "POST", "/v1/txn", delete)
+            logging.info("peaks of %s MiB", [it >> 20 for it in cluster.peak_memory_bytes()])
+        assert session.counts["overloaded"], "the load has proved too little"

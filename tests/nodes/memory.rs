@@ -42,6 +42,27 @@ fn a_catch_up_and_a_restart_stay_within_the_limit() {
 }
 
 #[test]
+fn a_snapshot_that_does_not_fit_beside_the_old_state_is_loaded_by_a_restart() {
+    let flags = ["--snapshot-entries", "10", "--log-keep-bytes", "0"];
+    let mut cluster = Cluster::start(3, &flags);
+    let (leader, away) = (cluster.leader(), cluster.followers()[0]);
+    put_megabytes(&cluster.nodes[leader], 0..65);
+    cluster.wait_all_caught_up();
+    cluster.nodes[away].stop();
+    let write = || cluster.nodes[leader].send(&put("/v1/kv/small", "")).expect_status(200);
+    let missed = format!("/v1/log?limit=1&from={}", write().field("index"));
+    eventually("the log is purged", WAIT_TIMEOUT, || {
+        (0..10).for_each(|_| drop(write()));
+        (cluster.nodes[leader].send(&get(&missed)).status == 410).then_some(())
+    });
+    cluster.nodes[away].set_flag(MEMORY[0], MEMORY[1]);
+    cluster.nodes[away].start();
+    cluster.wait_all_caught_up();
+    assert!(cluster.nodes[away].log_text().contains("does not fit beside the old state"));
+    assert_within_limit(&cluster.nodes[away]);
+}
+
+#[test]
 fn unread_watches_of_the_state_are_charged() {
     let cluster = Cluster::start(1, &MEMORY);
     let node = &cluster.nodes[0];

@@ -30,7 +30,7 @@ use bitacora_telemetry::Metrics;
 use tokio::time::Instant;
 
 pub use self::budget::{Account, Budget, Permit};
-pub use self::process_memory::{ProcessMemory, REFUSAL_PERCENT};
+pub use self::process_memory::{HIGH_PERCENT, ProcessMemory, REFUSAL_PERCENT};
 pub use self::queue::{WORK_UNITS_MAX, WorkPermit};
 pub use self::scheduler::Scheduled;
 pub use self::tenant::{Class, Tenant};
@@ -85,7 +85,7 @@ pub struct Admission(Arc<Shared>);
 
 struct Shared {
     ledger: Mutex<Ledger>,
-    memory: ProcessMemory,
+    memory: Arc<ProcessMemory>,
     queues: Queues,
     lanes: Lanes,
     shortages: Mutex<Shortages>,
@@ -110,7 +110,7 @@ impl Admission {
         metrics.admission.memory_max.set(capacity.memory_bytes);
         metrics.machine.memory_max.set(memory.max_bytes);
         metrics.admission.sockets_max.set(capacity.sockets);
-        let ledger = Mutex::new(Ledger::new(capacity));
+        let (ledger, memory) = (Mutex::new(Ledger::new(capacity)), Arc::new(memory));
         let (queues, lanes, shortages) = (Queues::default(), Lanes::default(), Mutex::default());
         Self(Arc::new(Shared { ledger, memory, queues, lanes, shortages, metrics, tasks }))
     }
@@ -125,14 +125,14 @@ impl Admission {
         lock(&self.0.shortages).last.clone()
     }
 
-    /// The measured memory of the process in bytes; `None` if the system does not tell.
-    pub fn process_memory_bytes(&self) -> Option<u64> {
-        self.0.memory.used_bytes()
+    /// The measured memory of the process.
+    pub fn process_memory(&self) -> &Arc<ProcessMemory> {
+        &self.0.memory
     }
 
     /// Updates the gauges.
     pub fn update_metrics(&self) {
-        self.0.metrics.machine.memory.set(self.process_memory_bytes().unwrap_or_default());
+        self.0.metrics.machine.memory.set(self.0.memory.used_bytes().unwrap_or_default());
         let (ledger, metrics) = (lock(&self.0.ledger), &self.0.metrics.admission);
         metrics.memory.set(ledger.used(Pool::Memory));
         metrics.sockets.set(ledger.used(Pool::Sockets));

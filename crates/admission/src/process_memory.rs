@@ -8,9 +8,19 @@ use tokio::time::Instant;
 
 use crate::WARNING_INTERVAL;
 
+/// From this part of the limit on, the doctor warns, like the alert `BitacoraMemoryHigh`.
+pub const HIGH_PERCENT: u64 = 75;
 /// From this part of the limit on, new requests are refused. The rest is for those in progress, for
 /// committed entries, and for the pages of the program.
 pub const REFUSAL_PERCENT: u64 = 80;
+/// From this part of the limit on, the kernel is about to kill the process.
+const CRITICAL_PERCENT: u64 = 90;
+/// After refusals for this long, the memory does not belong to requests.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Below this part of the limit, there is room to load a state.
+const RELEASED_PERCENT: u64 = 40;
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A measurement is used for this long.
 const SAMPLE_MAX_AGE: Duration = Duration::from_millis(5);
 
@@ -30,7 +40,8 @@ impl ProcessMemory {
         Self { max_bytes, measure: Box::new(measure), sample, warned_at: Mutex::default() }
     }
 
-    pub(crate) fn used_bytes(&self) -> Option<u64> {
+    /// `None` if the system does not tell.
+    pub fn used_bytes(&self) -> Option<u64> {
         let (now, mut sample) = (Instant::now(), lock(&self.sample));
         if now >= sample.0 + SAMPLE_MAX_AGE {
             *sample = (now, (self.measure)());
@@ -38,11 +49,51 @@ impl ProcessMemory {
         sample.1
     }
 
-    /// Logs a warning now and then while it is true.
-    pub(crate) fn is_near_limit(&self) -> bool {
-        let is_near =
-            |used: &u64| self.max_bytes > 0 && *used >= self.max_bytes / 100 * REFUSAL_PERCENT;
-        let Some(used_bytes) = self.used_bytes().filter(is_near) else { return false };
+    fn used_bytes_from(&self, percent: u64) -> Option<u64> {
+        self.used_bytes().filter(|it| self.max_bytes > 0 && *it >= self.max_bytes / 100 * percent)
+    }
+
+    /// Whether the process uses at least [`HIGH_PERCENT`] of its limit.
+    pub fn is_high(&self) -> bool {
+        self.used_bytes_from(HIGH_PERCENT).is_some()
+    }
+
+    /// Waits until refusals have not helped: memory stays near the limit, or it grows further on a
+    /// follower, which cannot refuse entries. Memory that has been high since the call does not
+    /// count, so a node that restarts for this reason does not do so in a loop.
+    pub async fn wait_until_exhausted(&self, is_follower: impl Fn() -> bool) {
+        while self.is_high() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        // A few requests pass whenever memory dips below the threshold, so that resets nothing.
+        let mut refused_for = Duration::ZERO;
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if self.is_near_limit() {
+                refused_for += POLL_INTERVAL;
+            } else if !self.is_high() {
+                refused_for = Duration::ZERO;
+            }
+            if refused_for >= REFUSAL_TIMEOUT
+                || (self.used_bytes_from(CRITICAL_PERCENT).is_some() && is_follower())
+            {
+                return;
+            }
+        }
+    }
+
+    /// Waits a few seconds at most until the allocator has returned the pages of a dropped state.
+    pub async fn wait_until_released(&self) {
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        while self.used_bytes_from(RELEASED_PERCENT).is_some() && Instant::now() < deadline {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Whether the process uses at least [`REFUSAL_PERCENT`] of its limit. Logs a warning now and
+    /// then while it does.
+    pub fn is_near_limit(&self) -> bool {
+        let Some(used_bytes) = self.used_bytes_from(REFUSAL_PERCENT) else { return false };
         let mut warned_at = lock(&self.warned_at);
         if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             *warned_at = Some(Instant::now());

@@ -159,3 +159,22 @@ async fn every_kind_of_client_is_a_rival() {
         assert_eq!(lock(&admission.0.ledger).rivals(&tenant("flood")), 1);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn memory_is_exhausted_if_it_was_low_and_then_stays_near_the_limit_or_grows_on_a_follower() {
+    // Percent in the first 2 s and afterwards, and the second in which the wait ends.
+    for (first, then, is_follower, wanted_s) in [
+        (50, 79, true, None),
+        (50, 80, true, Some(11)),
+        (50, 90, false, Some(11)),
+        (50, 90, true, Some(2)),
+        (75, 90, true, None),
+    ] {
+        let start = Instant::now();
+        let measure = move || Some(if start.elapsed().as_secs() < 2 { first } else { then });
+        let memory = ProcessMemory::new(100, measure);
+        let wait = memory.wait_until_exhausted(|| is_follower);
+        let ended = tokio::time::timeout(Duration::from_mins(1), wait).await;
+        assert_eq!(ended.ok().map(|()| start.elapsed().as_secs()), wanted_s, "{first}, {then}");
+    }
+}

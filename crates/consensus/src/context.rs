@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use bitacora_admission::ProcessMemory;
 use bitacora_config::{TimingConfig, describe_oversized_state};
 use bitacora_os::Os;
 use bitacora_os::disk::DiskHealth;
@@ -39,6 +40,7 @@ pub(crate) struct Context {
     pub(crate) history: HistoryLimit,
     /// The part of `memory_max_bytes` for keys and values.
     pub(crate) state_max_bytes: u64,
+    pub(crate) memory: Arc<ProcessMemory>,
     pub(crate) os: Os,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) tasks: Tasks,
@@ -103,6 +105,7 @@ pub(crate) mod tests {
             leases_inherited: watch::Sender::default(),
             history: HistoryLimit::of_bytes(1 << 20),
             state_max_bytes: 1 << 30,
+            memory: Arc::new(ProcessMemory::new(0, || None)),
             os: Os::system(),
             transport: Arc::new(NoPeers),
             tasks: Tasks::new(),

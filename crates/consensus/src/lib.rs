@@ -45,6 +45,7 @@ pub mod fuzzing;
 
 use std::sync::{Arc, OnceLock};
 
+use bitacora_admission::ProcessMemory;
 use bitacora_config::Config;
 use bitacora_os::Os;
 use bitacora_os::disk::DiskHealth;
@@ -117,6 +118,8 @@ pub struct ConsensusParts {
     pub metrics: Arc<Metrics>,
     /// The spans of replication.
     pub spans: ReplicationSpans,
+    /// The memory of the process.
+    pub memory: Arc<ProcessMemory>,
     /// The state of the disk.
     pub health: DiskHealth,
 }
@@ -137,6 +140,7 @@ impl Consensus {
                 ..HistoryLimit::of_bytes(config.log.changes_max_bytes)
             },
             state_max_bytes: config.limits.state_max_bytes,
+            memory: parts.memory,
             os: parts.os,
             transport: parts.transport,
             tasks: parts.tasks,

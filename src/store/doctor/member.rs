@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use bitacora_admission::REFUSAL_PERCENT;
+use bitacora_admission::{HIGH_PERCENT, REFUSAL_PERCENT};
 use bitacora_consensus::members::DATA_CORRUPT_MESSAGE;
 
 use super::Severity::Warning;
@@ -23,8 +23,6 @@ const CLOCK_SKEW_MAX_MS: u128 = 1_000;
 const LOW_SPACE_DIVISOR: u64 = 10;
 /// Free space is enough above this, whatever the size of the disk.
 const SPACE_AMPLE_BYTES: u64 = 10 << 30;
-/// Memory is high from this part of the limit on, as for the alert `BitacoraMemoryHigh`.
-const MEMORY_HIGH_PERCENT: u64 = 75;
 /// Kubernetes expects a history of five minutes.
 const HISTORY_AGE_MIN_MS: u64 = 300_000;
 
@@ -317,8 +315,8 @@ fn low_disk_space(_: &MemberReport, report: &Report) -> CheckResult {
 fn memory_high(_: &MemberReport, report: &Report) -> CheckResult {
     let (used, max) = (report.memory_used_bytes?, report.memory_max_bytes);
     let severity = match used.checked_div(max / 100)? {
-        ..MEMORY_HIGH_PERCENT => return None,
-        MEMORY_HIGH_PERCENT..REFUSAL_PERCENT => Warning,
+        ..HIGH_PERCENT => return None,
+        HIGH_PERCENT..REFUSAL_PERCENT => Warning,
         REFUSAL_PERCENT.. => Severity::Critical,
     };
     Some(severity.finding(

@@ -251,7 +251,7 @@ pub fn read_and_verify(mut reader: impl BufRead) -> Result<VerifiedBackup, Backu
 pub fn verify(reader: impl Read) -> Result<BackupSummary, BackupError> {
     let mut reader = BufReader::with_capacity(READ_BYTES, reader);
     let (header, header_bytes) = read_header(&mut reader)?;
-    let state = snapshot::verify(reader)?;
+    let (state, _) = snapshot::verify(reader)?;
     header.check_content(state.applied, state.keys)?;
     Ok(BackupSummary { bytes: header.snapshot_bytes.saturating_add(header_bytes), header, state })
 }

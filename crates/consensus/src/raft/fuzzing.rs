@@ -109,7 +109,8 @@ pub(crate) fn check_snapshot_receive(mut input: &[u8]) {
         let Ok(chunk) = messages::decode_chunk(message) else { continue };
         let Ok(ChunkOutcome::Complete(file, _)) = receiver.receive_chunk(&chunk) else { continue };
         assert_eq!(file.length(), chunk.total, "a complete snapshot has the announced length");
-        let Ok(file) = file.into_decoded(&chunk.meta, &|_| Ok(())) else { continue };
+        let unlimited = bitacora_admission::ProcessMemory::new(0, || None);
+        let Ok(file) = file.into_decoded(&chunk.meta, &unlimited, &|_| Ok(())) else { continue };
         assert!(
             snapshots.install(&chunk.meta, &file).is_ok(),
             "a decoded snapshot can be installed"

@@ -484,6 +484,12 @@ impl Raft {
         self.inner.machine.is_snapshot_due(log, space)
     }
 
+    /// After a failure: whether a received snapshot was stored without loading it, because it does
+    /// not fit in memory beside the state. The next start loads it.
+    pub fn has_unloaded_snapshot(&self) -> bool {
+        self.inner.machine.has_unloaded_snapshot()
+    }
+
     /// Starts a snapshot.
     pub(crate) async fn trigger_snapshot(&self) {
         // An error means that consensus has stopped, which `wait_for_failure` reports.

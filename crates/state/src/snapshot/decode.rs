@@ -76,9 +76,9 @@ pub struct Summary {
 
 /// Decodes a snapshot and checks its state hash and its checksum, without the memory for its state.
 /// The hash was computed when each key was written, so this also finds values that have changed in
-/// memory since. `reader` should be buffered.
-pub fn verify(reader: impl Read) -> Result<Summary, SnapshotError> {
-    let (mut input, mut view, _) = Decoder::open(reader)?;
+/// memory since. `reader` should be buffered. Also returns the extra bytes.
+pub fn verify(reader: impl Read) -> Result<(Summary, Vec<u8>), SnapshotError> {
+    let (mut input, mut view, extra) = Decoder::open(reader)?;
     let (applied, mut sum) = (view.applied(), 0_u128);
     let mut add = |digest| sum = sum.wrapping_add(digest);
     let keys = input.key_count()?;
@@ -92,7 +92,7 @@ pub fn verify(reader: impl Read) -> Result<Summary, SnapshotError> {
     input.tokens_and_hash(&mut view, sum)?;
     input.changes(&view, 0)?;
     input.finish()?;
-    Ok(Summary { applied, keys, key_value_bytes, hash: view.hash().with_digests(sum) })
+    Ok((Summary { applied, keys, key_value_bytes, hash: view.hash().with_digests(sum) }, extra))
 }
 
 /// The memory that the keys of a snapshot of `length` bytes would take, if it exceeds `max_bytes`.

@@ -3,7 +3,7 @@
 //! # Invariants
 //! - A file with its final name is complete, synced and verified.
 //! - An older snapshot is removed only after the newer one is durable under its final name.
-//! - A received snapshot gets its final name only after it was decoded without an error.
+//! - A received snapshot gets its final name only after it was decoded or verified.
 //! - SF4 Before [`SnapshotStore::open`] returns, the name of the snapshot that it found is durable.
 //!   The process that renamed the file may have exited before it synced the directory, and from now
 //!   on the log that the snapshot covers may be purged.
@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bitacora_admission::ProcessMemory;
 use bitacora_os::disk::{self, Disk, DiskFile, FileReader, OpenMode};
 use bitacora_os::{lock, process};
 use bitacora_state::snapshot::{self, SnapshotError};
@@ -52,6 +53,8 @@ pub(crate) struct SnapshotFile {
     temporary: Option<Arc<TempFileGuard>>,
     /// Its decoded state, if it was decoded. Installing the snapshot takes it.
     state: Arc<Mutex<Option<State>>>,
+    /// Whether it was only verified, because its state does not fit beside the current one.
+    exceeds_memory: bool,
     /// Whether the disk has corrupted the file after it was complete.
     is_corrupt: Arc<AtomicBool>,
     /// When it was last verified again, on the node's monotonic clock.
@@ -67,6 +70,7 @@ impl SnapshotFile {
             changes_max_bytes,
             temporary: None,
             state: Arc::default(),
+            exceeds_memory: false,
             is_corrupt: Arc::default(),
             verified_at: Arc::default(),
         }
@@ -84,18 +88,31 @@ impl SnapshotFile {
 
     /// Decodes the snapshot and checks that it is the one that `meta` describes. Blocks. Calls
     /// `progress` with the number of bytes read so far; an error of `progress` ends the decoding.
+    /// If the process gets near its limit, the snapshot is only verified.
     pub(crate) fn into_decoded(
         self,
         meta: &SnapshotMeta,
+        memory: &ProcessMemory,
         progress: ProgressCallback<'_>,
     ) -> io::Result<Self> {
-        let (found, state) = decode_with_progress(&self, progress)?;
+        let while_it_fits = |at| {
+            if memory.is_near_limit() {
+                Err(io::ErrorKind::OutOfMemory.into())
+            } else {
+                progress(at)
+            }
+        };
+        let (found, state) = match decode_with_progress(&self, &while_it_fits) {
+            Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
+                (read_with(&self, progress, |bytes| snapshot::verify(bytes))?.0, None)
+            }
+            decoded => decoded.map(|(found, state)| (found, Some(state)))?,
+        };
         if found != *meta {
             let why = format!("the snapshot covers {found}, but its message says {meta}");
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
-        *lock(&self.state) = Some(state);
-        Ok(self)
+        Ok(Self { exceeds_memory: state.is_none(), state: Arc::new(Mutex::new(state)), ..self })
     }
 
     /// Verifies the whole file again, because a receiver has reported that it is corrupt. If that
@@ -291,16 +308,16 @@ impl SnapshotStore {
         Ok(PartialSnapshot { path, file, length: 0, changes_max_bytes, temporary })
     }
 
-    /// Publishes a received snapshot. Decodes it first if that was not done before. Blocks.
+    /// Publishes a received snapshot. Returns its state, unless it was only verified. Blocks.
     pub(crate) fn install(
         &self,
         meta: &SnapshotMeta,
         received: &SnapshotFile,
-    ) -> io::Result<State> {
+    ) -> io::Result<Option<State>> {
         let known = lock(&received.state).take();
         let state = match known {
-            Some(state) => state,
-            None => decode(received)?.1,
+            None if !received.exceeds_memory => Some(decode(received)?.1),
+            known => known,
         };
         self.publish(meta, received)?;
         Ok(state)
@@ -360,12 +377,20 @@ fn decode_with_progress(
     file: &SnapshotFile,
     progress: ProgressCallback<'_>,
 ) -> io::Result<(SnapshotMeta, State)> {
+    read_with(file, progress, |bytes| {
+        snapshot::decode_with_join(bytes, file.changes_max_bytes, process::run_in_parallel)
+    })
+}
+
+fn read_with<T>(
+    file: &SnapshotFile,
+    progress: ProgressCallback<'_>,
+    decode: impl FnOnce(BufReader<ProgressReader<'_>>) -> Result<(T, Vec<u8>), SnapshotError>,
+) -> io::Result<(SnapshotMeta, T)> {
     let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
     // Buffered, because the file is as large as the state that is built from it.
     let bytes = ProgressReader { file: FileReader::new(&*file.file), progress };
-    let bytes = BufReader::with_capacity(READ_BYTES, bytes);
-    let decoded =
-        snapshot::decode_with_join(bytes, file.changes_max_bytes, process::run_in_parallel);
+    let decoded = decode(BufReader::with_capacity(READ_BYTES, bytes));
     let (state, meta) = decoded.map_err(|error| match error {
         SnapshotError::Read(error) => error,
         error @ SnapshotError::Format(_) => io::Error::new(io::ErrorKind::Unsupported, error),

@@ -4,7 +4,7 @@
 //! again until the snapshot is installed.
 //!
 //! # Invariants
-//! - openraft gets a snapshot only after it was decoded. If the installation failed in
+//! - openraft gets a snapshot only after it was verified. If the installation failed in
 //!   openraft, that would count as a failed disk and stop the node.
 
 use std::convert::Infallible;
@@ -111,7 +111,8 @@ impl Raft {
         let decode = move || {
             process::run_at_low_priority(|| {
                 received.report_if_oversized(&context);
-                received.into_decoded(&shared.id.meta, &|at| shared.report_decoded_bytes(at))
+                let progress = |at| shared.report_decoded_bytes(at);
+                received.into_decoded(&shared.id.meta, &context.memory, &progress)
             })
         };
         let decoding = self.inner.context.tasks.spawn_blocking("snapshot-decode", decode);

@@ -271,8 +271,17 @@ impl StateMachine {
     /// Whether a new snapshot is due: enough was applied since the last one, or the disk has
     /// corrupted it.
     pub(crate) fn is_snapshot_due(&self, log: &LogConfig, space: DiskSpace) -> bool {
-        let now = self.shared.context.os.clock.monotonic();
-        self.shared.since_snapshot().is_due(log, space, now) || self.shared.snapshots.is_corrupt()
+        let (context, since) = (&self.shared.context, *self.shared.since_snapshot());
+        // A restart must free memory, but replaying a long log would take the same memory again.
+        let may_restart = since.bytes >= context.state_max_bytes / 4 && context.memory.is_high();
+        since.is_due(log, space, context.os.clock.monotonic())
+            || may_restart
+            || self.shared.snapshots.is_corrupt()
+    }
+
+    /// Whether the newest snapshot is ahead of the state.
+    pub(crate) fn has_unloaded_snapshot(&self) -> bool {
+        self.shared.snapshots.current().is_some_and(|it| it.0.last_log_id > self.last().log_id)
     }
 
     fn last(&self) -> LockGuard<'_, AppliedMeta> {
@@ -425,6 +434,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let installed = installed.map_err(io::Error::other).and_then(|result| result);
         shared.count_snapshot(SnapshotOp::Install, OkOrError::from_result(&installed), started);
         let state = installed.inspect_err(|error| shared.report_failure(error))?;
+        // For openraft, this is like a crash just after the file got its name.
+        let state =
+            state.ok_or_else(|| io::Error::other("the node restarts to load a snapshot"))?;
         let now = shared.context.os.clock.monotonic();
         *shared.since_snapshot() = SinceSnapshot::snapshot(&state.view(), Some(now));
         let before = {
