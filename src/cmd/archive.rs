@@ -2,7 +2,7 @@
 
 use std::fs::{File, Metadata};
 use std::io::{self, BufRead, BufReader, Cursor, IsTerminal, Read, Seek};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bitacora_cli::error::CliError;
 use bitacora_cli::output;
@@ -11,6 +11,7 @@ use bitacora_consensus::archive::backup::{BackupError, SnapshotError, VerifiedBa
 use bitacora_etcd_snapshot::{self as etcd, Import};
 use bitacora_os::process;
 use bitacora_state::State;
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use serde_json::{Value as Json, json};
 
 /// A file that was read and verified.
@@ -82,7 +83,7 @@ impl<B> Archive<B> {
         };
         imported.map(Box::new).map(Self::Etcd).map_err(|error| match error {
             etcd::Error::Read(error) => failed(error),
-            etcd::Error::Corrupt(_) => corrupt(path, &error),
+            etcd::Error::Corrupt(_) | etcd::Error::NoHash => corrupt(path, &error),
             etcd::Error::Unsupported { .. } => {
                 CliError::Other(format!("{}: {error}", display_name(path)))
             }
@@ -144,6 +145,12 @@ fn corrupt(path: &Path, error: &impl ToString) -> CliError {
 /// The name of a file in messages.
 pub(super) fn display_name(path: &Path) -> String {
     if is_stdio(path) { "stdin".to_owned() } else { path.display().to_string() }
+}
+
+/// Parses an argument that must not be a URL.
+pub(super) fn local_path() -> impl TypedValueParser<Value = PathBuf> {
+    let check = |path: PathBuf| bitacora_config::parse_path(&path.to_string_lossy()).map(|_| path);
+    PathBufValueParser::new().try_map(check)
 }
 
 pub(super) fn is_stdio(path: &Path) -> bool {

@@ -22,7 +22,9 @@ use bitacora_os::Os;
 use bitacora_os::disk::{Disk, SystemDisk};
 use bytes::Bytes;
 
-use super::archive::{Archive, HashCheck, describe_import, display_name, is_stdio, read_backup};
+use super::archive::{
+    Archive, HashCheck, describe_import, display_name, is_stdio, local_path, read_backup,
+};
 use super::check::lock_data_dir;
 use crate::node::LOG_DIR;
 
@@ -33,7 +35,7 @@ pub struct BackupArgs {
     #[command(subcommand)]
     command: Option<BackupCommand>,
     /// Output file, or - for stdout
-    #[arg(required = true)]
+    #[arg(required = true, value_parser = local_path())]
     file: Option<PathBuf>,
     /// Overwrite the file if it exists
     #[arg(long)]
@@ -55,6 +57,7 @@ enum BackupCommand {
     /// Example: bitacora backup verify state.bitacora
     Verify {
         /// Backup file, or - for stdin
+        #[arg(value_parser = local_path())]
         file: PathBuf,
         /// Output format
         #[arg(short, long, value_enum, default_value = "table")]
@@ -84,6 +87,9 @@ async fn save(args: &BackupArgs, file: &Path) -> Result<Exit, CliError> {
         .timeout(args.client.timeout);
     if let Some(exit) = args.client.print_curl_if_requested(&request)? {
         return Ok(exit);
+    }
+    if file.is_dir() {
+        return Err(CliError::Usage(format!("{} is a directory: name a file", file.display())));
     }
     if !is_stdio(file) && !args.force && fs::symlink_metadata(file).is_ok() {
         let file = file.display();

@@ -22,7 +22,7 @@ use bitacora_state::{StateView, snapshot};
 use bitacora_types::{Index, NodeName, NodeUrl};
 use serde_json::json;
 
-use super::archive::{Archive, HashCheck, describe_import};
+use super::archive::{Archive, HashCheck, describe_import, local_path};
 use super::serve::memory_max_bytes;
 use crate::node::{LOCK_FILE, LOG_DIR};
 
@@ -35,9 +35,10 @@ const SERVICE_DATA_DIR: &str = "/var/lib/bitacora";
 #[derive(Debug, clap::Args)]
 pub struct RestoreArgs {
     /// A backup, or a file from `etcdctl snapshot save`; - for stdin
+    #[arg(value_parser = local_path())]
     file: PathBuf,
     /// The data directory of the new node: it must be empty or not exist
-    #[arg(long, value_name = "DIRECTORY")]
+    #[arg(long, value_name = "DIRECTORY", value_parser = local_path())]
     data_dir: PathBuf,
     /// The name of the new node
     #[arg(long, value_name = "NAME", default_value = "node1")]

@@ -24,6 +24,10 @@ impl Node {
             }
             NodeError::DataDir { dir, source }
         };
+        let has = |name| self.os.disk.metadata(&dir.join(name)).is_ok();
+        if has("member/snap/db") && !has(LOCK_FILE) {
+            return Err(NodeError::EtcdDataDir(dir.display().to_string()));
+        }
         self.os.disk.create_dir_all(dir).map_err(failed)?;
         self.os.disk.lock(&dir.join(LOCK_FILE)).map_err(failed)
     }

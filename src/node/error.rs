@@ -22,6 +22,11 @@ pub enum NodeError {
     },
     #[error("another process is using the data directory {0}; stop it, or use another directory")]
     Locked(String),
+    #[error(
+        "{0} is a data directory of etcd. Stop etcd, and import its keys: bitacora restore \
+         --skip-hash-check {0}/member/snap/db --data-dir NEW"
+    )]
+    EtcdDataDir(String),
     #[error("cannot use the data directory {dir}: {source}")]
     DataDir {
         dir: String,
@@ -98,6 +103,7 @@ impl NodeError {
             Self::DataDir { source, .. } => disk::is_disk_failure(source),
             Self::Listen { .. }
             | Self::Locked(_)
+            | Self::EtcdDataDir(_)
             | Self::WrongOwner { .. }
             | Self::Bootstrap(_)
             | Self::Start(_)

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bitacora_config::BackupConfig;
 use bitacora_consensus::archive::backup;
 use bitacora_os::disk::{self, Disk, FileReader, OpenMode};
+use bitacora_os::lock;
 use bitacora_tasks::{OnError, Tasks};
 use bitacora_telemetry::metrics::{OkOrError, SnapshotOp};
 use bitacora_types::whole_ms;
@@ -31,6 +32,12 @@ pub const CORRUPT_BACKUP_ADVICE: &str = "The memory or the disk of this node may
                                          backup from another node, and restart this one";
 
 impl Store {
+    /// Why the last scheduled backup has failed, if this node leads.
+    pub fn backup_error(&self) -> Option<String> {
+        let error = lock(&self.inner.backup_error).clone();
+        error.filter(|_| self.status().role == Role::Leader)
+    }
+
     /// Starts to write backups, whenever this node leads.
     pub fn spawn_backup_task(&self, config: &BackupConfig, tasks: &Tasks) {
         let Some(dir) = config.dir.clone() else { return };
@@ -38,7 +45,7 @@ impl Store {
         let (backup_tasks, stop) = (tasks.clone(), tasks.stop_token());
         let write = async move {
             let mut next = Instant::now();
-            while stop.sleep(POLL_INTERVAL).await {
+            while stop.sleep(POLL_INTERVAL.min(schedule.config.interval)).await {
                 if Instant::now() >= next && schedule.is_current_leader().await {
                     next = Instant::now() + schedule.run_if_due(&backup_tasks).await;
                 }
@@ -75,6 +82,7 @@ impl BackupScheduler {
             // Cancel-safe: `written` is polled again.
             match timeout(BACKUP_TIMEOUT, written.as_mut()).await {
                 Ok(Ok(Ok(time_until_due))) => {
+                    *lock(&self.store.inner.backup_error) = None;
                     self.record_age(self.config.interval.saturating_sub(time_until_due));
                     return time_until_due;
                 }
@@ -96,6 +104,7 @@ impl BackupScheduler {
 
     fn record_failure(&self, error: &dyn std::fmt::Display) {
         let dir = self.dir.display();
+        *lock(&self.store.inner.backup_error) = Some(format!("{dir}: {error}"));
         tracing::error!(event = "backup_failed", %dir, %error, "cannot write a backup");
         self.record_result(OkOrError::Error);
     }

@@ -72,6 +72,8 @@ pub struct Report {
     pub memory_used_bytes: Option<u64>,
     /// Its memory limit.
     pub memory_max_bytes: u64,
+    /// Why its last scheduled backup has failed, while it leads.
+    pub backup_error: Option<String>,
     /// How far back its history reaches; `None` if it has no changes.
     pub history_age_ms: Option<u64>,
     /// Whether memory limits that history.

@@ -108,7 +108,7 @@ error_codes! {
     NotReady = 503 "not_ready" "This node is not ready";
     NotUpgraded = 503 "not_upgraded" "Not all nodes support this request";
     OtherWrite = 422 "other_write" "The Idempotency-Key belongs to another write";
-    Overloaded = 503 "overloaded" "Too many requests are in progress";
+    Overloaded = 503 "overloaded" "The node is overloaded";
     PreconditionFailed = 412 "precondition_failed" "The precondition does not hold";
     ShuttingDown = 503 "shutting_down" "This node is shutting down";
     StateFull = 507 "state_full" "The state is full";
@@ -149,7 +149,7 @@ pub enum StoreError {
     NotLeader,
     #[error("this node is overloaded ({what}); wait a moment and try again")]
     Overloaded { what: &'static str },
-    #[error("{0}; wait a moment and try again, or use fewer requests at a time")]
+    #[error("{0}; try again with fewer requests at a time. If this lasts, run `bitacora doctor`")]
     Exhausted(#[from] Exhausted),
     /// The disk of the leader, or the disks of too many other nodes, have too little space. Nothing
     /// was proposed.
@@ -257,7 +257,7 @@ pub enum StoreError {
     LogTrimmed { first: Index },
     #[error(
         "the changes before index {first} are no longer kept. Read at a later index, or the \
-         current keys; a watch with state=true sends them first"
+         current keys; a watch with state=true sends them first. Older values are only in backups"
     )]
     ChangesForgotten { first: Index },
     /// A bug or a failing disk.

@@ -73,6 +73,7 @@ struct Inner {
     consensus: Consensus,
     tasks: Tasks,
     refuses_writes: AtomicBool,
+    backup_error: Mutex<Option<String>>,
     backlog_max_bytes: u64,
     state_max_bytes: u64,
     os: Os,
@@ -118,6 +119,7 @@ impl Store {
         let inner = Inner {
             consensus,
             tasks,
+            backup_error: Mutex::default(),
             refuses_writes: AtomicBool::new(false),
             backlog_max_bytes: limits.backlog_max_bytes,
             state_max_bytes: limits.state_max_bytes,

@@ -41,6 +41,7 @@ fn a_value_that_has_changed_in_memory_enters_no_backup_and_the_last_good_one_sta
     replace_in_memory(node, "balance=1000;", "balance=9000;");
     node.send(&put("/v1/kv/other", "")).expect_status(200);
     wait_for(node, "do not match its state hash");
+    assert!(node.send(&get("/v1/cluster/doctor")).text().contains("backup_failed"));
     node.shell("bitacora restore saved/* --data-dir restored", 0);
     let last_good = node.metric(TIMESTAMP, "");
     for request in [get("/v1/backup"), post("/v3/maintenance/snapshot", "")] {
@@ -77,6 +78,17 @@ fn a_backup_without_a_majority_does_not_count_for_the_alert() {
     let node = &cluster.nodes[0];
     node.send(&post("/v3/maintenance/snapshot", "")).expect_status(200);
     assert_eq!(node.metric(TIMESTAMP, ""), 0.0);
-    let (_, error) = node.shell("bitacora serve --backup-dir s3://bucket/x", 64);
-    assert!(error.contains("Object storage is not"), "{error}");
+}
+
+#[test]
+fn a_url_and_the_directory_of_etcd_are_refused_with_advice() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    for command in ["serve --backup-dir", "serve --data-dir", "backup", "restore x --data-dir"] {
+        let (_, error) = node.shell(&format!("bitacora {command} s3://bucket/x"), 64);
+        assert!(error.contains("Object storage is not"), "{error}");
+    }
+    node.shell("mkdir -p etcd/member/snap && touch etcd/member/snap/db", 0);
+    let (_, error) = node.shell("bitacora serve --data-dir etcd", 1);
+    assert!(error.contains("restore --skip-hash-check etcd/member/snap/db"), "{error}");
 }

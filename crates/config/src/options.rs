@@ -343,7 +343,7 @@ fn set_data_dir(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     if text.is_empty() {
         return Err("expected the path of a directory, found nothing".to_owned());
     }
-    draft.data_dir = Some(PathBuf::from(text));
+    draft.data_dir = Some(crate::parse_path(text)?);
     Ok(())
 }
 
@@ -363,16 +363,7 @@ fn set_insecure(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
 }
 
 fn set_backup_dir(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
-    if text.contains('\0') {
-        return Err("expected the path of a directory, found a zero byte".to_owned());
-    }
-    if text.contains("://") {
-        return Err(format!(
-            "expected the path of a directory, found the URL {text:?}. Object storage is not \
-             supported: write to a directory, and copy its files"
-        ));
-    }
-    draft.backups.dir = optional_path(text);
+    draft.backups.dir = Some(crate::parse_path(text)?).filter(|_| !text.is_empty());
     Ok(())
 }
 

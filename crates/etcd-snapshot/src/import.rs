@@ -59,11 +59,7 @@ pub fn import_unverified(mut file: impl Read + Seek) -> Result<Import, Error> {
 fn verify_hash(file: &mut (impl Read + Seek)) -> Result<u64, Error> {
     let length = file.seek(SeekFrom::End(0))?;
     if length % SECTOR_BYTES != HASH_BYTES {
-        return Err(Error::Corrupt(
-            "it has no hash at its end. It is truncated, or a copy of member/snap/db, which may \
-             lack the newest writes: use `etcdctl snapshot save`, or if etcd no longer runs, \
-             `bitacora restore --skip-hash-check`",
-        ));
+        return Err(Error::NoHash);
     }
     file.rewind()?;
     let (mut hash, mut buffer) = (digest::Context::new(&digest::SHA256), Vec::new());

@@ -35,6 +35,12 @@ pub enum Error {
     /// The file is damaged.
     #[error("the etcd snapshot is corrupt: {0}")]
     Corrupt(&'static str),
+    /// The file does not end with a hash.
+    #[error(
+        "the file has no hash at its end. If it is member/snap/db of a stopped etcd, use `bitacora \
+         restore --skip-hash-check`. Otherwise it is truncated"
+    )]
+    NoHash,
     /// etcd has a key or a value that bitacora cannot store.
     #[error("cannot import the key {key:?}: {reason}. Delete it in etcd, and save a new snapshot")]
     Unsupported {

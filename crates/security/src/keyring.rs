@@ -270,10 +270,15 @@ impl<T: KeyMaterial> Loaded<T> {
     /// Returns whether the content has changed. After an error, it has not.
     fn reload(&mut self, os: &Os) -> Result<bool, KeyringError> {
         let source = Source::read(os, self.source.path.clone(), self.source.key_path.clone())?;
+        let now = os.clock.wall_unix();
         if source == *self.source {
-            return Ok(false);
+            return self
+                .value
+                .is_valid(now)
+                .then_some(false)
+                .ok_or(KeyringError::NotValid(source.path));
         }
-        let (value, now) = (T::from_source(&source)?, os.clock.wall_unix());
+        let value = T::from_source(&source)?;
         if self.value.is_valid(now) && !value.is_valid(now) {
             return Err(KeyringError::NotValid(source.path));
         }

@@ -22,9 +22,10 @@ use crate::store::{ErrorCode, WriteOutcome};
 
 /// The fixed charge of a request covers a response of this size.
 const SMALL_RESPONSE_BYTES: u64 = 4 << 10;
-/// Only the body of these requests shows whether they just delete. So `common/write.rs` checks the
-/// memory of the process for them.
-const COMMAND_PATHS: [&str; 4] = ["/v1/txn", "/v1/batch", "/v3/kv/txn", PROPOSE_PATH];
+/// Admitted whatever the memory of the process. An operator needs a backup before deleting keys.
+/// For the others, `common/write.rs` decides when the body shows whether they only delete.
+const MEMORY_EXEMPT_PATHS: [&str; 5] =
+    ["/v1/backup", "/v1/txn", "/v1/batch", "/v3/kv/txn", PROPOSE_PATH];
 
 /// The connection of a request. In a simulation there is none.
 #[derive(Clone)]
@@ -46,8 +47,8 @@ pub(super) async fn run<F: Future<Output = Response>>(
         Some(Client { account, .. }) => account.budget(tenant, class),
         None => app.admission.open_account(tenant.clone()).budget(tenant, class),
     };
-    let may_be_delete = COMMAND_PATHS.contains(&request.uri().path());
-    let admit = if may_be_delete { Budget::check_share } else { Budget::admit };
+    let is_exempt = MEMORY_EXEMPT_PATHS.contains(&request.uri().path());
+    let admit = if is_exempt { Budget::check_share } else { Budget::admit };
     let refusal = refusal.or_else(|| admit(&budget).err().map(refusal_error));
     request.extensions_mut().insert(budget.clone());
     // A write may have been proposed.

@@ -42,6 +42,7 @@ const MEMBER_CHECKS: &[fn(&MemberReport, &Report) -> CheckResult] = &[
     disk_full,
     low_disk_space,
     memory_high,
+    backup_failed,
     overloaded,
     short_history,
     cpu_starved,
@@ -332,6 +333,14 @@ fn memory_high(_: &MemberReport, report: &Report) -> CheckResult {
     ))
 }
 
+fn backup_failed(_: &MemberReport, report: &Report) -> CheckResult {
+    Some(Warning.finding(
+        "backup_failed",
+        format!("its last scheduled backup has failed: {}", report.backup_error.as_ref()?),
+        "check that backup_dir is writable and has space; the node tries again each minute",
+    ))
+}
+
 fn overloaded(_: &MemberReport, report: &Report) -> CheckResult {
     Some(Warning.finding(
         "overloaded",
@@ -348,8 +357,8 @@ fn short_history(_: &MemberReport, report: &Report) -> CheckResult {
         Warning.finding(
             "short_history",
             format!("memory limits its history to the last {} s", age_ms / 1000),
-            "a client that resumes a watch or continues a list after a longer time must read all \
-             keys again. Overwrite large values less often, or raise memory_max_bytes",
+            "older changes cannot be undone, and a client that resumes a watch or a list later \
+             reads all keys again. Overwrite large values less often, or raise memory_max_bytes",
         )
     })
 }

@@ -143,7 +143,10 @@ pub(super) fn failed_reload(_: &MemberReport, report: &Report) -> Option<Finding
     (!errors.is_empty()).then(|| {
         Severity::Warning.finding(
             "reload_failed",
-            format!("the node still uses the old content of a file: {}", errors.join("; ")),
+            format!(
+                "a file is not usable, so the node keeps what it has loaded: {}",
+                errors.join("; ")
+            ),
             "correct the file before the node restarts; the node reloads it within 2 seconds",
         )
     })

@@ -112,6 +112,7 @@ pub(super) fn local_report(app: &App) -> Report {
         disk_free_bytes: space.map(|space| space.free),
         disk_full: app.store.disk_space().level != SpaceLevel::Enough,
         state_full: app.store.is_state_full(),
+        backup_error: app.store.backup_error(),
         memory_used_bytes: app.admission.process_memory().used_bytes(),
         memory_max_bytes: app.config.limits.memory_max_bytes,
         history_age_ms: (app.store.with_state(StateView::history_start_unix_ms))
