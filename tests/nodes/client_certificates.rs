@@ -220,7 +220,7 @@ fn an_authority_counts_only_while_it_is_valid_also_for_open_connections() {
     let [expired, brief] = [("expired", now - HOUR), ("brief", now + Duration::from_secs(10))]
         .map(|(name, expires)| Authority::root(name, expires, &rcgen::PKCS_ECDSA_P256_SHA256));
     setup.write("ca.pem", &[&expired, &brief, &setup.authority].map(|it| it.0.pem()).concat());
-    wait_for_finding(node, "an authority in client_ca expires in 0 h");
+    wait_for_finding(node, "an authority in client_ca has expired");
     let [expired, brief] =
         [expired, brief].map(|it| setup.tls(&TLS13, Some(it.issue("a", now + HOUR))));
     let mut connection = Connection::open_tls(node.port, &brief).unwrap();
@@ -229,6 +229,20 @@ fn an_authority_counts_only_while_it_is_valid_also_for_open_connections() {
     wait_for_line(node, "its authority in client_ca has expired");
     eventually("it ends", WAIT_TIMEOUT, || connection.exchange(&get("/v1/kv")).err());
     send(node, &setup.client("a"), &get("/v1/kv")).unwrap().expect_status(200);
+}
+
+#[test]
+fn a_listed_certificate_that_is_no_authority_issues_no_others() {
+    let setup = Setup::start(1);
+    let (node, expires) = (&setup.cluster.nodes[0], SystemTime::now() + YEAR);
+    let mut params = Authority::params("client", expires);
+    params.is_ca = IsCa::ExplicitNoCa;
+    let listed = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+    setup.write("ca.pem", &listed.pem());
+    wait_for_line(node, "new_keys");
+    let forged = setup.tls(&TLS13, Some(Authority(listed).issue("forged", expires)));
+    assert!(send(node, &forged, &get("/v1/kv")).is_none());
+    wait_for_line(node, "may not issue certificates");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Verifies client certificates against the authorities in `client_ca`.
 //!
 //! rustls does that, except for two rules that etcd has from Go: an authority counts only while it
-//! is valid, and a certificate that is itself in the file is accepted.
+//! is valid and has `CA:TRUE`, and a certificate that is itself in the file is accepted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub(super) struct ClientCa {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("its authority in client_ca has expired, or is not valid yet")]
+#[error("its authority in client_ca has expired, is not valid yet, or may not issue certificates")]
 pub(super) struct AuthorityNotValid;
 
 impl ClientCa {
@@ -43,10 +43,9 @@ impl ClientCa {
         self.authorities.iter().map(|(_, validity)| *validity)
     }
 
-    /// When the next authority expires; if all have expired, when the last one did. Since 1970.
-    pub(super) fn expires_at(&self, now: Duration) -> Option<Duration> {
-        let ends = || self.validities().map(|validity| validity.not_after);
-        ends().filter(|end| *end >= now).min().or_else(|| ends().max())
+    /// When the first authority expires or has expired, since 1970.
+    pub(super) fn expires_at(&self) -> Option<Duration> {
+        self.validities().map(|validity| validity.not_after).min()
     }
 }
 
@@ -71,10 +70,11 @@ impl ClientCertVerifier for ClientCa {
             return Ok(ClientCertVerified::assertion());
         }
         let verified = self.trusting_all.verify_client_cert(leaf, intermediates, now)?;
-        if valid().count() == self.authorities.len() {
+        let issuers = || valid().filter(|der| x509::is_authority(der));
+        if issuers().count() == self.authorities.len() {
             return Ok(verified);
         }
-        verifier(valid())
+        verifier(issuers())
             .and_then(|it| it.verify_client_cert(leaf, intermediates, now).ok())
             .ok_or_else(|| CertificateError::Other(OtherError(Arc::new(AuthorityNotValid))).into())
     }

@@ -140,7 +140,7 @@ impl Keyring {
         let tls = self.current_tls();
         Expiries {
             tls_cert: tls.custom_certificate().map(|it| it.validity.not_after),
-            client_ca: tls.client_ca().and_then(|it| it.expires_at(self.now())),
+            client_ca: tls.client_ca().and_then(ClientCa::expires_at),
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use x509_parser::prelude::{ASN1Time, X509Certificate, parse_x509_certificate};
+use x509_parser::prelude::{ASN1Time, X509Certificate, X509Version, parse_x509_certificate};
 
 /// What rustls accepts, for messages about a certificate that it does not accept.
 pub(super) const SUPPORTED: &str = "certificates must be X.509 version 3, with keys for RSA (2048 \
@@ -48,6 +48,15 @@ pub(super) fn parse_pem(pem: &[u8]) -> Option<Vec<(CertificateDer<'static>, Vali
 /// The common name of the subject; the last one if it has several, as in etcd.
 pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
     Some(parse(certificate)?.subject().iter_common_name().last()?.as_slice().to_vec())
+}
+
+/// Whether it may issue certificates (RFC 5280, section 4.2.1.9). Version 1 has no constraints.
+pub(super) fn is_authority(certificate: &CertificateDer<'_>) -> bool {
+    parse(certificate).is_some_and(|parsed| {
+        let may_sign =
+            parsed.key_usage().is_ok_and(|it| it.is_none_or(|it| it.value.key_cert_sign()));
+        parsed.version() == X509Version::V1 || (parsed.is_ca() && may_sign)
+    })
 }
 
 /// False if the certificate is limited to other purposes (RFC 5280, section 4.2.1.12).
