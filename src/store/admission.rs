@@ -59,6 +59,15 @@ impl Drop for InFlight<'_> {
 }
 
 impl Store {
+    /// An estimate of the values that a write returns, from this node's state.
+    pub fn expected_result_bytes(&self, principal: Option<&Principal>, command: &Command) -> usize {
+        if !may_return_values(command) {
+            return 0;
+        }
+        let cost = self.with_state(|state| write_cost(state, principal, command));
+        usize::try_from(cost * BYTES_PER_COST_UNIT).unwrap_or_default()
+    }
+
     /// Waits until the tenant may propose these commands, at most half of the time until
     /// `deadline`: a write that begins at the last moment would only end with an unknown outcome.
     pub(super) async fn admit(
@@ -82,7 +91,7 @@ impl Store {
             cost = current;
         };
         // The results of the writes before it may have taken the tenant's memory.
-        if commands.iter().any(|it| it.returns_values() || matches!(it, Command::Cancel { .. })) {
+        if commands.iter().any(may_return_values) {
             drop(budget.acquire(1)?);
         }
         // Streams wait earlier than other requests are refused, so that they do not block these.
@@ -123,6 +132,10 @@ impl Store {
         let _ = self.inner.consensus.raft.confirm_leadership().await;
         let _ = self.wait_until_applied(self.status().last.unwrap_or_default(), deadline).await;
     }
+}
+
+fn may_return_values(command: &Command) -> bool {
+    command.returns_values() || matches!(command, Command::Cancel { .. })
 }
 
 /// The work of applying a command. A repeated write copies the results of the first one.

@@ -1,11 +1,14 @@
 //! A node stays within `memory_max_bytes`. `tests/e2e/test_soak.py` tests that under a real limit.
 
+use std::io::Read;
+use std::net::TcpStream;
+
 use serde_json::json;
 
 use crate::support::cluster::{Cluster, LEAST_MEMORY, Node};
 use crate::support::http::{Connection, delete, get, post, put};
 use crate::support::{WAIT_TIMEOUT, eventually};
-use crate::tenants::{open_streams, wait_until_shed};
+use crate::tenants::{open_streams, open_streams_with_body, wait_until_shed};
 
 const MEMORY: [&str; 2] = ["--memory-max-bytes", "134217728"];
 
@@ -74,6 +77,40 @@ fn unread_watches_of_the_state_are_charged() {
     eventually("the watches wait", WAIT_TIMEOUT, || is_settled().then_some(()));
     assert!(node.metric("bitacora_admission_memory_bytes", "") < 30e6);
     assert_within_limit(node);
+}
+
+/// Reads frames of HTTP/2 until there were so many of the type HEADERS.
+fn read_response_heads(connection: &mut TcpStream, mut count: u32) {
+    while count > 0 {
+        let mut head = [0; 9];
+        connection.read_exact(&mut head).unwrap();
+        let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
+        connection.read_exact(&mut vec![0; length as usize]).unwrap();
+        count -= u32::from(head[3] == 1);
+    }
+}
+
+#[test]
+fn a_burst_of_requests_with_large_responses_stays_within_the_limit() {
+    let cluster = Cluster::start(3, &MEMORY);
+    let node = &cluster.nodes[cluster.followers()[0]];
+    node.send(&post("/v3/lease/grant", r#"{"ID":1,"TTL":900}"#)).expect_status(200);
+    // The key is e/1.
+    let campaign = json!({"name": "ZQ==", "lease": 1, "value": "eHh4".repeat(400_000)});
+    node.send(&post("/v3/election/campaign", campaign.to_string())).expect_status(200);
+    for request in [
+        ("GET", "/v1/watch?from=1", ""),
+        ("GET", "/v1/history/e/1", ""),
+        ("POST", "/v3/election/observe", r#"{"name":"ZQ=="}"#),
+        ("POST", "/v1/txn", r#"{"then":[{"op":"get","key":"e/1"},{"op":"delete","key":"x"}]}"#),
+    ] {
+        let mut held = open_streams_with_body(node, 150, request, "none");
+        read_response_heads(&mut held, 150);
+        cluster.running().for_each(assert_within_limit);
+        drop(held);
+        let is_idle = || node.metric("bitacora_admission_memory_bytes", "") < 1e6;
+        eventually("the requests end", WAIT_TIMEOUT, || is_idle().then_some(()));
+    }
 }
 
 #[test]

@@ -32,6 +32,16 @@ fn token_for(node: &Node, name: &str) -> String {
 
 /// Opens requests over HTTP/2, without a body and without a window for their responses.
 pub fn open_streams(node: &Node, count: u32, method: &str, path: &str, token: &str) -> TcpStream {
+    open_streams_with_body(node, count, (method, path, ""), token)
+}
+
+/// Like [`open_streams`]. A body that is not empty ends each request.
+pub fn open_streams_with_body(
+    node: &Node,
+    count: u32,
+    (method, path, body): (&str, &str, &str),
+    token: &str,
+) -> TcpStream {
     let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
         let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
         [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
@@ -44,7 +54,12 @@ pub fn open_streams(node: &Node, count: u32, method: &str, path: &str, token: &s
     }
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     bytes.extend(frame(4, 0, 0, &[0, 4, 0, 0, 0, 0]));
-    bytes.extend((0..count).flat_map(|number| frame(1, 4, 2 * number + 1, &head)));
+    for stream in (0..count).map(|number| 2 * number + 1) {
+        bytes.extend(frame(1, 4, stream, &head));
+        if !body.is_empty() {
+            bytes.extend(frame(0, 1, stream, body.as_bytes()));
+        }
+    }
     let mut connection = http::connect(node.port).unwrap();
     // The node may close the connection.
     let _ = connection.write_all(&bytes);

@@ -93,6 +93,12 @@ pub(crate) fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
     }
 }
 
+/// The length of these bytes in JSON, roughly. A control character takes six bytes.
+pub(crate) fn json_len(bytes: &[u8]) -> usize {
+    let escaped = |text: &str| text.len() + 5 * text.bytes().filter(|byte| *byte < b' ').count();
+    std::str::from_utf8(bytes).map_or(bytes.len() / 3 * 4, escaped)
+}
+
 /// The cursor of a page that begins with `key`. It is always text.
 pub(crate) fn page_cursor(key: &Key) -> String {
     match std::str::from_utf8(key.as_bytes()) {

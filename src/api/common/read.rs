@@ -78,17 +78,17 @@ pub(crate) async fn run_with_permit<T: Send + 'static>(
 }
 
 /// Like [`run_blocking`] for the text of a response, which is charged from when it exists: its
-/// request may have to wait for its turn.
+/// request may have to wait for its turn. `encode` should reserve memory before it builds the text.
 pub(crate) async fn encode_blocking(
     app: &App,
     budget: &Budget,
     deadline: Instant,
-    encode: impl FnOnce(&Store) -> String + Send + 'static,
+    encode: impl FnOnce(&Store, &Budget) -> Result<String, Exhausted> + Send + 'static,
 ) -> Result<Bytes, StoreError> {
     let charged = budget.clone();
     let encode = move |store: &Store| {
         charged.admit()?;
-        let text = encode(store);
+        let text = encode(store, &charged)?;
         Ok::<_, Exhausted>((charged.acquire(text.len())?, text))
     };
     // The caller returns it in this turn, and then the server charges it.

@@ -49,8 +49,10 @@ pub(crate) async fn propose(
     check_memory(&options.budget, std::slice::from_ref(command))?;
     let _permit = charge_elements(&options.budget, command)?;
     let _pending = app.metrics.api.proposals_pending.increment_scoped();
+    let results = app.store.expected_result_bytes(options.principal.as_ref(), command);
+    let routing = Routing { bytes: routing.bytes.map(|it| it + results), ..*routing };
     let send = |leader| proposals::send(app, leader, command, options);
-    route::run_on_leader(app, routing, || app.store.write(command, options), send).await
+    route::run_on_leader(app, &routing, || app.store.write(command, options), send).await
 }
 
 /// Like [`propose`] for a group of commands. Each becomes an entry of its own, and has a result of

@@ -94,6 +94,8 @@ pub(super) async fn observe(app: App, request: Request) -> Result<Response, Stat
     let (app, encoding, name) = (&call.app, call.encoding, readable_name(&call, request)?);
     // The stream must not begin with a leader that has resigned before this call.
     call.read_barrier().await?;
+    // Other streams may have taken the memory meanwhile.
+    call.budget.admit()?;
 
     let mut observer =
         Observer { app: app.clone(), budget: call.budget.clone(), encoding, name, leader: None };

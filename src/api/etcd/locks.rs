@@ -4,7 +4,8 @@
 //! keeps waiting when the leader changes.
 //!
 //! # Invariants
-//! - EK1 A client that stops waiting leaves the queue, as soon as its node can write.
+//! - EK1 A client that stops waiting leaves the queue, as soon as its node can write, unless that
+//!   could violate EK2.
 //! - EK2 A call that fails never releases a lock that an earlier or a later call has acquired.
 
 use std::convert::Infallible;

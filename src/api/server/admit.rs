@@ -49,13 +49,14 @@ pub(super) async fn run<F: Future<Output = Response>>(
     };
     let is_exempt = MEMORY_EXEMPT_PATHS.contains(&request.uri().path());
     let admit = if is_exempt { Budget::check_share } else { Budget::admit };
-    let refusal = refusal.or_else(|| admit(&budget).err().map(refusal_error));
     request.extensions_mut().insert(budget.clone());
     // A write may have been proposed.
     let interrupted = |error: ApiError| {
         if is_safe { error } else { error.with_outcome(WriteOutcome::Unknown) }.into_response()
     };
     let respond = pin!(async {
+        // In its turn, so that each request of a burst sees what those before it have taken.
+        let refusal = refusal.or_else(|| admit(&budget).err().map(refusal_error));
         let response = match (refusal, &access) {
             (Some(refusal), _) => return refusal.into_response(),
             // Both branches are cancel-safe, as when the client disconnects.

@@ -348,20 +348,26 @@ async fn list_response(
         read.value.items.iter().map(|(key, it)| key.as_bytes().len() + it.value().as_bytes().len());
     let bytes: usize = lengths.chain(read.value.folders.iter().map(|(it, _)| it.len())).sum();
     let next = read.value.next.as_ref().map(fields::page_cursor);
-    let encode = move || {
+    let encode = move |read: &_| {
         if ndjson {
-            encode_ndjson(&read, format.keys_only)
+            encode_ndjson(read, format.keys_only)
         } else {
-            encode_json(&read, format, cluster)
+            encode_json(read, format, cluster)
         }
     };
     let text = if bytes > INLINE_MAX_BYTES {
         let budget = request_budget(&head.extensions);
         // Writes may replace the values of the page while it waits.
         let _permit = budget.acquire(bytes)?;
-        read::encode_blocking(app, &budget, deadline, move |_| encode()).await?
+        read::encode_blocking(app, &budget, deadline, move |_, budget| {
+            let values = read.value.items.iter().filter(|_| !format.keys_only);
+            let _text =
+                budget.acquire(values.map(|it| fields::json_len(it.1.value().as_bytes())).sum())?;
+            Ok(encode(&read))
+        })
+        .await?
     } else {
-        encode().into()
+        encode(&read).into()
     };
     let media = if ndjson { "application/x-ndjson" } else { "application/json" };
     let mut response = text.into_response();

@@ -3,6 +3,7 @@
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::Response;
+use bitacora_admission::Budget;
 use bitacora_types::Index;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -13,7 +14,7 @@ use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
-use crate::api::common::fields::to_json;
+use crate::api::common::fields::{json_len, to_json};
 use crate::api::common::names::HISTORY_PREFIX;
 use crate::api::common::params::{self, Param, ParamKind};
 use crate::api::common::{read, receipt};
@@ -63,13 +64,15 @@ pub(crate) async fn history(State(app): State<App>, head: Parts) -> Result<Respo
     if options.at.is_some() {
         return Err(params::bad_parameter("at", "not possible for a history; use before="));
     }
-    let read = move |store: &Store| {
+    let read = move |store: &Store, budget: &Budget| {
         let history = store.history(&key, before, limit);
-        to_json(&History {
+        let values = history.changes.iter().flat_map(|it| it.before.iter().chain(&it.after));
+        let _permit = budget.acquire(values.map(|it| json_len(it.value().as_bytes())).sum())?;
+        Ok(to_json(&History {
             changes: history.changes.iter().map(entry).collect(),
             next_before: history.next_before.map(Index::get),
             complete_from: history.complete_from.get(),
-        })
+        }))
     };
     let budget = request_budget(&head.extensions);
     Ok(receipt::json_response(read::encode_blocking(&app, &budget, options.deadline, read).await?))
