@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bitacora::node::environment::{Environment, Listener};
 use bitacora::node::{self, NodeError};
+use bitacora_config::MEMORY_MIN_BYTES;
 use bitacora_consensus::{Consensus, identity};
 use bitacora_os::Os;
 use bitacora_os::clock::Clock;
@@ -197,6 +198,7 @@ impl Host {
             disk_latency: self.disk_latency.clone(),
             disk: self.disk.clone(),
             segment_bytes: self.plan.segment_bytes,
+            fits_two_states: !seed.is_multiple_of(3),
             internals: internals.clone(),
         });
         let (stop, stopped) = oneshot::channel();
@@ -244,12 +246,19 @@ struct SimEnvironment {
     disk_latency: Arc<DiskLatency>,
     disk: MemDisk,
     segment_bytes: u64,
+    /// Otherwise the node must restart to load a snapshot that it has received.
+    fits_two_states: bool,
     internals: Arc<Mutex<NodeInternals>>,
 }
 
 impl Environment for SimEnvironment {
     fn memory_bytes(&self) -> Option<u64> {
-        Some(self.net.memory_bytes())
+        let consensus = self.internals.lock().unwrap().consensus.clone();
+        let incoming = consensus.and_then(|it| it.raft.incoming_snapshot());
+        let is_decoding = incoming.is_some_and(|it| it.received >= it.total);
+        let own =
+            if is_decoding && !self.fits_two_states { MEMORY_MIN_BYTES / 100 * 85 } else { 0 };
+        Some(self.net.memory_bytes().max(own))
     }
 
     fn transport(&self, _: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport> {
