@@ -88,8 +88,11 @@ async fn save(args: &BackupArgs, file: &Path) -> Result<Exit, CliError> {
     if let Some(exit) = args.client.print_curl_if_requested(&request)? {
         return Ok(exit);
     }
-    if file.is_dir() {
-        return Err(CliError::Usage(format!("{} is a directory: name a file", file.display())));
+    if !is_stdio(file) && file.exists() && !file.is_file() {
+        return Err(CliError::Usage(format!(
+            "{} is not a regular file: name one, or - for stdout",
+            file.display()
+        )));
     }
     if !is_stdio(file) && !args.force && fs::symlink_metadata(file).is_ok() {
         let file = file.display();

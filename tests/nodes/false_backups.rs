@@ -88,6 +88,7 @@ fn a_url_and_the_directory_of_etcd_are_refused_with_advice() {
         let (_, error) = node.shell(&format!("bitacora {command} s3://bucket/x"), 64);
         assert!(error.contains("Object storage is not"), "{error}");
     }
+    node.shell("mkfifo pipe && bitacora backup --force pipe", 64);
     node.shell("mkdir -p etcd/member/snap && touch etcd/member/snap/db", 0);
     let (_, error) = node.shell("bitacora serve --data-dir etcd", 1);
     assert!(error.contains("restore --skip-hash-check etcd/member/snap/db"), "{error}");

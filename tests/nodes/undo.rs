@@ -124,3 +124,18 @@ fn folders_count_their_keys_on_each_page() {
     assert_eq!((&page["folders"], &page["items"][0]["key"]), (&folders, &json!("a/b0")));
     assert_eq!(page["next_cursor"], "a/d");
 }
+
+#[test]
+fn an_import_does_not_use_a_shorter_lease_that_has_the_old_id() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let call = |path: &str, body: &str| node.send(&post(path, body)).expect_status(200);
+    call("/v3/lease/grant", r#"{"ID":5,"TTL":3600}"#);
+    call("/v3/kv/put", r#"{"key":"aw==","lease":5}"#);
+    node.shell("bitacora export k >saved", 0);
+    call("/v3/lease/revoke", r#"{"ID":5}"#);
+    call("/v3/lease/grant", r#"{"ID":5,"TTL":600}"#);
+    node.shell("bitacora import saved", 0);
+    call("/v3/lease/revoke", r#"{"ID":5}"#);
+    node.shell("bitacora get k", 0);
+}

@@ -311,7 +311,7 @@ impl Importer {
             leases.filter(|(id, _)| !self.leases.contains_key(id)).collect();
         let mut missing = Vec::new();
         for (id, ttl_ms) in leases {
-            if self.is_same_cluster && self.renew(id).await? {
+            if self.is_same_cluster && self.renew(id, ttl_ms).await? {
                 self.leases.insert(id, id.to_string());
             } else {
                 missing.push((id, ttl_ms.clamp(TTL_MIN_MS, TTL_MAX_MS)));
@@ -327,10 +327,10 @@ impl Importer {
         Ok(())
     }
 
-    /// False if the lease has ended, or this client may not use it.
-    async fn renew(&self, id: LeaseId) -> Result<bool, Error> {
+    /// False if the lease has ended, its id now has a shorter TTL, or this client may not use it.
+    async fn renew(&self, id: LeaseId, ttl_ms: u64) -> Result<bool, Error> {
         match self.client.send(&lease::keep_alive(&id.to_string()).timeout(self.timeout)).await {
-            Ok(_) => Ok(true),
+            Ok(response) => Ok(response.json::<lease::Lease>()?.ttl_ms >= ttl_ms),
             Err(Error::Refused { problem, .. }) if is_about_keys(problem.status) => Ok(false),
             Err(error) => Err(error),
         }
