@@ -60,6 +60,8 @@ const RESERVED_FILES: u64 = 256;
 const QUARANTINES_MAX: usize = 3;
 /// Maximum time for a leadership transfer. After it the node stops anyway.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Before a restart, this is enough for lock waiters to leave their queues.
+const RESTART_DRAIN_MAX: Duration = Duration::from_secs(3);
 
 /// Runs a node until `stop` completes or the node fails. The node gets everything it needs through
 /// the arguments, so several nodes can run in one process.
@@ -123,10 +125,8 @@ async fn run_once(node: Node, mut stop: ShutdownSignal<'_>) -> Result<ExitReason
         failure = tasks.wait_for_failure() => Err(NodeError::Task(failure)),
         () = node.admission.process_memory().wait_until_exhausted(is_follower) => {
             let exit = restart_for_memory("refusing requests has not freed enough memory");
-            // No more entries must be applied while the connections drain.
-            running.log.stop_waiting_for_space();
-            raft.shutdown().await;
-            Ok(exit)
+            running.stop_within_memory(&node).await;
+            return Ok(exit);
         }
     };
     // Decided before the stop. The stop may also fail because of the disk, but that did not stop
@@ -135,7 +135,9 @@ async fn run_once(node: Node, mut stop: ShutdownSignal<'_>) -> Result<ExitReason
         NodeError::Consensus(_) | NodeError::Task(_) => node.handle_failure(raft, error),
         error => Err(error),
     });
-    running.stop(&node, matches!(exit, Ok(ExitReason::ShutdownRequested))).await;
+    let drain_max =
+        if matches!(exit, Ok(ExitReason::Restart)) { RESTART_DRAIN_MAX } else { Duration::MAX };
+    running.stop(&node, matches!(exit, Ok(ExitReason::ShutdownRequested)), drain_max).await;
     exit
 }
 
@@ -276,9 +278,9 @@ impl Node {
         let auth_policy = self.auth_policy()?;
         let listen = self.config.node.listen;
         let (listener, etcd_listener) = self.listen().await?;
-        let (count, has_tls) = (self.config.http_threads, auth_policy.keyring().is_some());
+
         let threads = match listener {
-            Listener::Socket(_) => Threads::start(count, has_tls),
+            Listener::Socket(_) => Threads::start(&self.config, auth_policy.keyring().is_some()),
             Listener::Simulated(_) => Ok(Threads::default()),
         };
         let threads = threads.map_err(NodeError::Thread)?;
@@ -525,9 +527,22 @@ impl Node {
 }
 
 impl RunningNode {
+    /// Like [`Self::stop`], but ends consensus early if there is no memory for more entries.
+    async fn stop_within_memory(self, node: &Node) {
+        let raft = self.consensus.raft.clone();
+        let mut stopped = std::pin::pin!(self.stop(node, true, RESTART_DRAIN_MAX));
+        // Cancel-safe: `stopped` is polled again.
+        tokio::select! {
+            () = &mut stopped => {}
+            () = node.admission.process_memory().wait_until_critical() => {
+                tokio::join!(raft.shutdown(), stopped);
+            }
+        }
+    }
+
     /// Stops in order: transfers leadership, drains the connections, stops consensus, closes the
     /// log.
-    async fn stop(self, node: &Node, transfer_leadership: bool) {
+    async fn stop(self, node: &Node, transfer_leadership: bool, drain_max: Duration) {
         tracing::info!(event = "shutdown", "the node is stopping");
         let transfer_error = if transfer_leadership {
             // Meanwhile, requests wait for the new leader and are forwarded to it.
@@ -540,7 +555,7 @@ impl RunningNode {
             self.store.refuse_new_writes();
             None
         };
-        let late = node.tasks.shutdown(node.config.limits.drain_timeout).await;
+        let late = node.tasks.shutdown(node.config.limits.drain_timeout.min(drain_max)).await;
         if !late.is_empty() {
             tracing::warn!(
                 event = "tasks_late",

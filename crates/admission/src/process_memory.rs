@@ -82,6 +82,13 @@ impl ProcessMemory {
         }
     }
 
+    /// Waits until the kernel is about to kill the process.
+    pub async fn wait_until_critical(&self) {
+        while self.used_bytes_from(CRITICAL_PERCENT).is_none() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Waits a few seconds at most until the allocator has returned the pages of a dropped state.
     pub async fn wait_until_released(&self) {
         let deadline = Instant::now() + RELEASE_TIMEOUT;

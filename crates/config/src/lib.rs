@@ -49,7 +49,7 @@ pub struct Config {
     pub etcd_listen: Option<SocketAddr>,
     /// `web_origins`: where browsers reach the members, if not at their client URLs.
     pub web_origins: Vec<NodeUrl>,
-    /// `http_threads`: threads for client connections; 0: as many as the cores allow.
+    /// `http_threads`: threads for client connections; 0: as many as cores and memory allow.
     pub http_threads: u64,
     /// `enable_faults`: whether clients may inject faults.
     pub enable_faults: bool,

@@ -231,8 +231,9 @@ pub const OPTIONS: &[OptionSpec] = &[
         "Older changes are removed from the history, except for the newest 1000. If memory is \
          short, younger ones are removed too."),
     row("http_threads", "0", "threads", Number(0, 64, |draft, n| draft.http_threads = n),
-        "Number of threads that serve client connections. 0: the number of cores minus two; \
-         with one or two cores, the main thread serves all connections."),
+        "Number of threads that serve client connections. 0: the number of cores minus two, and \
+         at most one for each 256 MiB of memory_max_bytes, because more could exceed that limit. \
+         With one or two cores, the main thread serves all connections."),
     row("header_timeout_ms", "10000", "milliseconds",
         Number(1, HOUR_MS, |draft, n| draft.limits.header_timeout = ms(n)),
         "Maximum time for a client to send the request headers."),

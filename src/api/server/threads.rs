@@ -14,6 +14,7 @@
 use std::io;
 use std::sync::Arc;
 
+use bitacora_config::Config;
 use bitacora_os::process;
 use bitacora_peer::Rpc;
 use bitacora_security::accept::TLS_HANDSHAKE_BYTE;
@@ -24,6 +25,15 @@ use tokio::net::TcpStream;
 const RESERVED_CORES: u64 = 2;
 /// Maximum of `http_threads`.
 const CLIENT_THREADS_MAX: u64 = 64;
+/// Each thread may build one large response before admission control learns its size. The largest
+/// ones, for an entry that changes 250,000 keys, take tens of megabytes.
+const MEMORY_PER_THREAD_BYTES: u64 = 256 << 20;
+
+/// One thread for each spare core, as far as the memory allows.
+fn default_count(cores: u64, memory_max_bytes: u64) -> u64 {
+    let affordable = (memory_max_bytes / MEMORY_PER_THREAD_BYTES).clamp(1, CLIENT_THREADS_MAX);
+    cores.saturating_sub(RESERVED_CORES).min(affordable)
+}
 
 /// The threads of one node. None if the machine has no spare cores.
 #[derive(Clone, Default)]
@@ -35,14 +45,15 @@ pub struct Threads {
 }
 
 impl Threads {
-    /// Starts `count` threads for clients; with 0, one for each spare core. `has_tls`: connections
-    /// may begin with a handshake.
+    /// Starts the threads. `has_tls`: connections may begin with a handshake.
     ///
     /// # Errors
     /// The system cannot start a thread.
-    pub fn start(count: u64, has_tls: bool) -> io::Result<Self> {
-        let spare = || process::cores().saturating_sub(RESERVED_CORES).min(CLIENT_THREADS_MAX);
-        let count = if count == 0 { spare() } else { count };
+    pub fn start(config: &Config, has_tls: bool) -> io::Result<Self> {
+        let count = match config.http_threads {
+            0 => default_count(process::cores(), config.limits.memory_max_bytes),
+            count => count,
+        };
         let handshakes = has_tls.then(|| Worker::start("handshakes".to_owned())).transpose()?;
         if count == 0 {
             return Ok(Self { handshakes, ..Self::default() });
@@ -115,6 +126,12 @@ fn may_be_peer_message(head: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_small_container_on_a_large_machine_has_few_threads() {
+        let cases = [(2, 8192), (16, 64), (16, 256), (16, 1024), (16, 8192)];
+        assert_eq!(cases.map(|(cores, mib)| default_count(cores, mib << 20)), [0, 1, 1, 4, 14]);
+    }
 
     #[test]
     fn only_rpc_prefixes_count_as_peer_messages_th1() {
