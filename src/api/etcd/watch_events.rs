@@ -4,6 +4,8 @@
 //! - EW1 All changes of a revision that a watch sees come in one response, unless its client
 //!   accepts fragments.
 
+use std::collections::VecDeque;
+
 use bitacora_types::{Index, KeyEntry};
 use bytes::Bytes;
 use itertools::Either;
@@ -58,23 +60,28 @@ impl EventFormat {
         batch_revision: Option<Index>,
     ) -> impl Iterator<Item = Bytes> {
         changes.retain(|it| if it.after.is_some() { self.has_puts } else { self.has_deletes });
-        let mut rest = changes.into_iter().peekable();
+        let mut rest = VecDeque::from(changes);
         let next_response = move || {
-            let first = rest.next()?;
-            let (revision, mut bytes) = (first.index, self.event_bytes(&first));
+            let first = rest.front()?;
+            let (revision, mut bytes, mut count) = (first.index, self.event_bytes(first), 1);
             let belongs = |it: &KeyChange| batch_revision.is_some() || it.index == revision;
             let fits = |bytes| !self.has_fragments || bytes <= FRAGMENT_BYTES;
-            let mut part = vec![first];
             while let Some(change) =
-                rest.next_if(|it| belongs(it) && fits(bytes + self.event_bytes(it)))
+                rest.get(count).filter(|it| belongs(it) && fits(bytes + self.event_bytes(it)))
             {
-                bytes += self.event_bytes(&change);
-                part.push(change);
+                bytes += self.event_bytes(change);
+                count += 1;
             }
+            // A large entry comes last, and a copy of its changes would not be charged.
+            let part = if count == rest.len() {
+                std::mem::take(&mut rest).into()
+            } else {
+                rest.drain(..count).collect()
+            };
             let head = WatchResponse {
                 header: Some(header(&app, batch_revision.unwrap_or(revision))),
                 watch_id: self.watch_id,
-                fragment: rest.peek().is_some_and(belongs),
+                fragment: rest.front().is_some_and(belongs),
                 ..WatchResponse::default()
             };
             Some(self.encode(head, part, bytes))
