@@ -62,6 +62,8 @@ const QUARANTINES_MAX: usize = 3;
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Before a restart, this is enough for lock waiters to leave their queues.
 const RESTART_DRAIN_MAX: Duration = Duration::from_secs(3);
+/// How long a restart waits for tasks that block, such as the writing of a snapshot.
+const RESTART_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Runs a node until `stop` completes or the node fails. The node gets everything it needs through
 /// the arguments, so several nodes can run in one process.
@@ -76,11 +78,18 @@ pub async fn run(
     telemetry.metrics.state.max.set(config.limits.state_max_bytes);
     loop {
         let node = Node::new(config.clone(), os.clone(), environment.clone(), telemetry.clone());
-        let memory = node.admission.process_memory().clone();
-        match run_once(node, stop.as_mut()).await? {
-            ExitReason::ShutdownRequested => return Ok(()),
-            ExitReason::Restart => memory.wait_until_released().await,
+        let (tasks, memory) = (node.tasks.clone(), node.admission.process_memory().clone());
+        if let ExitReason::ShutdownRequested = run_once(node, stop.as_mut()).await? {
+            return Ok(());
         }
+        // A task that blocks cannot be aborted. It must not touch the files of the next run.
+        tokio::select! {
+            late = tasks.shutdown(RESTART_TIMEOUT) => if !late.is_empty() {
+                return Err(NodeError::RestartBlocked(late.join(", ")));
+            },
+            () = &mut stop => return Ok(()),
+        }
+        memory.wait_until_released().await;
     }
 }
 

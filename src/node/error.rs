@@ -43,6 +43,8 @@ pub enum NodeError {
     Keyring(#[from] KeyringError),
     #[error("cannot start a thread for connections: {0}; use a smaller http_threads")]
     Thread(#[source] io::Error),
+    #[error("cannot restart, because these tasks hang: {0}; check the disk, and start the node")]
+    RestartBlocked(String),
     #[error(
         "the disk failed: {0}. No acknowledged write is lost, because a majority has all of them. \
          Check the disk (dmesg) and its free space (df), then start this node again. If it fails \
@@ -109,6 +111,7 @@ impl NodeError {
             | Self::Start(_)
             | Self::Keyring(_)
             | Self::Thread(_)
+            | Self::RestartBlocked(_)
             | Self::Corrupt(_)
             | Self::RepeatedDataLoss { .. }
             | Self::Consensus(_)

@@ -198,7 +198,9 @@ impl Host {
             disk_latency: self.disk_latency.clone(),
             disk: self.disk.clone(),
             segment_bytes: self.plan.segment_bytes,
-            fits_two_states: !seed.is_multiple_of(3),
+            // A real node frees the second state at once, so memory is high only briefly.
+            fits_two_states: !seed.is_multiple_of(3)
+                || self.plan.snapshot_decode_time.as_secs() > 2,
             internals: internals.clone(),
         });
         let (stop, stopped) = oneshot::channel();
