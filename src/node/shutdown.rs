@@ -1,0 +1,63 @@
+//! Stops a running node.
+
+use std::time::Duration;
+
+use bitacora_consensus::leadership::transfer::TransferError;
+use tokio::time::Instant;
+
+use super::{LEADER_TRANSFER_TIMEOUT, Node, RESTART_DRAIN_MAX, Role, RunningNode};
+
+impl RunningNode {
+    /// Like [`Self::stop`], but ends consensus early if there is no memory for more entries.
+    pub(super) async fn stop_within_memory(self, node: &Node) {
+        let raft = self.consensus.raft.clone();
+        let mut stopped = std::pin::pin!(self.stop(node, true, RESTART_DRAIN_MAX));
+        // Cancel-safe: `stopped` is polled again.
+        tokio::select! {
+            () = &mut stopped => {}
+            () = node.admission.process_memory().wait_until_critical() => {
+                tokio::join!(raft.shutdown(), stopped);
+            }
+        }
+    }
+
+    /// Stops in order: transfers leadership, drains the connections, stops consensus, closes the
+    /// log.
+    pub(super) async fn stop(self, node: &Node, transfer_leadership: bool, drain_max: Duration) {
+        tracing::info!(event = "shutdown", "the node is stopping");
+        let transfer_error = if transfer_leadership {
+            // Meanwhile, requests wait for the new leader and are forwarded to it.
+            self.consensus
+                .leadership
+                .transfer(None, Instant::now() + LEADER_TRANSFER_TIMEOUT)
+                .await
+                .err()
+        } else {
+            self.store.refuse_new_writes();
+            None
+        };
+        let late = node.tasks.shutdown(node.config.limits.drain_timeout.min(drain_max)).await;
+        if !late.is_empty() {
+            tracing::warn!(
+                event = "tasks_late",
+                late = late.join(", "),
+                "some tasks did not finish in time"
+            );
+        }
+        // A successor that was late may have taken over while this node served its last requests.
+        let status = self.consensus.raft.status();
+        let leads = status.role == Role::Leader && status.voter_count() > 1;
+        let has_failed =
+            |error: &TransferError| leads && !matches!(error, TransferError::NotLeader);
+        if let Some(error) = transfer_error.filter(has_failed) {
+            tracing::warn!(event = "transfer_failed", %error, "the node stops while it leads");
+        }
+        // A write that waits for disk space would keep consensus from stopping.
+        self.log.stop_waiting_for_space();
+        self.consensus.raft.shutdown().await;
+        if let Err(error) = self.log.close() {
+            tracing::error!(event = "log_close_failed", %error, "the log did not close cleanly");
+        }
+        tracing::info!(event = "stopped", "the node has stopped");
+    }
+}
