@@ -65,7 +65,10 @@ fn a_changed_or_truncated_file_is_refused_es2() {
         changed[at] ^= 1;
         assert!(matches!(import(Cursor::new(changed)), Err(Error::Corrupt(_))), "{at}");
     }
-    for length in [0, 20, 32, 4096, 4096 + 32, bytes.len() - 32, bytes.len() - 1] {
+    for length in [0, 20, 4096, bytes.len() - 32, bytes.len() - 1] {
+        assert!(matches!(import(Cursor::new(&bytes[..length])), Err(Error::NoHash)));
+    }
+    for length in [32, 4096 + 32] {
         assert!(matches!(import(Cursor::new(&bytes[..length])), Err(Error::Corrupt(_))));
     }
 }
