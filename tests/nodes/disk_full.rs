@@ -315,30 +315,17 @@ fn a_leader_refuses_writes_only_while_both_followers_are_low_on_space() {
 
 #[test]
 #[ignore = "needs root, loop devices and mkfs.ext4"]
-fn a_node_low_on_space_trims_its_log_and_accepts_writes_again() {
+fn a_node_low_on_space_trims_its_log_before_it_refuses_writes() {
     // Nodes keep entries for slow followers until space is low. Then the nodes free space without
     // an operator.
     let fixture =
         Fixture::start(&["--log-keep-bytes", "1000000000", "--snapshot-log-bytes", "1073741824"]);
     let load = Load::start(&fixture.ports(), 200);
     // Write one key again and again: the log grows, the state does not.
-    let (stop, port) = (AtomicBool::new(false), fixture.cluster.nodes[0].port);
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            let value = "x".repeat(256 << 10);
-            while !stop.load(Ordering::Relaxed) {
-                // Ignore the response: only the used disk space matters.
-                let _ = http::send_request(port, &put("/v1/kv/again", value.clone()));
-            }
-        });
-        for event in ["disk_short", "disk_space_recovered"] {
-            (0..3).for_each(|node| fixture.wait_for_event(node, event));
-        }
-        stop.store(true, Ordering::Relaxed);
-    });
-    // The gauge is updated only from time to time.
+    let again = put("/v1/kv/again", "x".repeat(256 << 10));
     for node in &fixture.cluster.nodes {
         eventually(&format!("{} has trimmed its log", node.name), WAIT_TIMEOUT, || {
+            assert_ne!(node.send(&again).status, 507);
             (node.metric("bitacora_raft_first_log_index", "") > 0.0).then_some(())
         });
     }
