@@ -78,6 +78,7 @@ pub async fn run(
     loop {
         let node = Node::new(config.clone(), os.clone(), environment.clone(), telemetry.clone());
         let (tasks, memory) = (node.tasks.clone(), node.admission.process_memory().clone());
+        let (health, _lock) = (node.health.clone(), node.lock_data_dir()?);
         if let ExitReason::ShutdownRequested = run_once(node, stop.as_mut()).await? {
             return Ok(());
         }
@@ -87,6 +88,9 @@ pub async fn run(
                 return Err(NodeError::RestartBlocked(late.join(", ")));
             },
             () = &mut stop => return Ok(()),
+        }
+        if let Some(Failure::Io(reason)) = health.failure() {
+            return Err(NodeError::Disk(reason.clone()));
         }
         memory.wait_until_released().await;
     }
@@ -177,7 +181,6 @@ struct RunningNode {
     consensus: Consensus,
     store: Store,
     log: Box<dyn bitacora_wal::Driver>,
-    _lock: Box<dyn Send + Sync>,
 }
 
 impl Node {
@@ -279,7 +282,6 @@ impl Node {
 
     /// `None` if the node's data is corrupt and must be quarantined.
     async fn start(&self) -> Result<Option<RunningNode>, NodeError> {
-        let lock = self.lock_data_dir()?;
         let (disk, mut node_config) = (&*self.os.disk, self.config.node.clone());
         let cluster =
             quarantine::run_if_scheduled(disk, &mut node_config).map_err(BootstrapError::from)?;
@@ -343,7 +345,7 @@ impl Node {
             started = consensus.initialize() => started?,
             reason = consensus.raft.wait_for_failure() => return Err(NodeError::Consensus(reason)),
         }
-        Ok(Some(RunningNode { consensus, store, log: driver, _lock: lock }))
+        Ok(Some(RunningNode { consensus, store, log: driver }))
     }
 
     /// Reports the state of this node from now on. Returns the cell for its store.

@@ -53,6 +53,7 @@ mod partitions;
 mod recipes;
 mod regressions;
 mod repeated_messages;
+mod restart;
 mod retries;
 mod rust_client;
 mod secrets;

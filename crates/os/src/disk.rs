@@ -232,32 +232,39 @@ pub enum Failure {
 
 /// The state of the disk, as reported by the code that uses it. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct DiskHealth(Arc<(OnceLock<Failure>, AtomicBool)>);
+pub struct DiskHealth(Arc<Reports>);
+
+#[derive(Debug, Default)]
+struct Reports {
+    io: OnceLock<Failure>,
+    corruption: OnceLock<Failure>,
+    is_full: AtomicBool,
+}
 
 impl DiskHealth {
     /// Reports a failure. Only the first one is kept, because the later ones follow from it.
     pub fn report_failure(&self, failure: &dyn std::fmt::Display) {
-        self.0.0.get_or_init(|| Failure::Io(failure.to_string()));
+        self.0.io.get_or_init(|| Failure::Io(failure.to_string()));
     }
 
     /// Reports corrupt data. Only the first failure is kept.
     pub fn report_corruption(&self, details: &dyn std::fmt::Display, entry: Option<Index>) {
-        self.0.0.get_or_init(|| Failure::Corruption(details.to_string(), entry));
+        self.0.corruption.get_or_init(|| Failure::Corruption(details.to_string(), entry));
     }
 
-    /// The first failure, if there was one.
+    /// The first I/O error, or else the first corruption, from which a node may recover.
     pub fn failure(&self) -> Option<&Failure> {
-        self.0.0.get()
+        self.0.io.get().or(self.0.corruption.get())
     }
 
     /// Reports whether the log is waiting for free space.
     pub fn set_full(&self, is_full: bool) {
-        self.0.1.store(is_full, Ordering::Relaxed);
+        self.0.is_full.store(is_full, Ordering::Relaxed);
     }
 
     /// Whether the log is waiting for free space, even if the file system reports free space.
     pub fn is_full(&self) -> bool {
-        self.0.1.load(Ordering::Relaxed)
+        self.0.is_full.load(Ordering::Relaxed)
     }
 }
 
