@@ -157,6 +157,8 @@ fn a_node_with_too_much_data_says_so_and_accepts_only_deletes_until_it_has_memor
         assert!(node.send(&request).expect_status(503).text().contains("near its memory limit"));
     }
     node.shell("bitacora backup saved", 0);
+    let snapshot = node.send(&post("/v3/maintenance/snapshot", "{}")).expect_status(200);
+    assert!(snapshot.text().len() > 70_000_000);
     node.send(&delete("/v1/kv/k0")).expect_status(200);
     let txn = r#"{"success":[{"request_delete_range":{"key":"azE="}}]}"#;
     node.send(&post("/v3/kv/txn", txn)).expect_status(200);
