@@ -2,12 +2,12 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bitacora::node::environment::{Environment, Listener, SystemEnvironment};
 use bitacora::node::{self, NodeError};
 use bitacora_config::{Bootstrap, Config, JoinAs, MEMORY_MIN_BYTES, NodeConfig, Peer};
-use bitacora_consensus::Consensus;
 use bitacora_os::Os;
 use bitacora_os::fake::MemDisk;
 use bitacora_peer::proxy::Forwarder;
@@ -21,30 +21,34 @@ use crate::support::http::{self, put};
 use crate::support::ports::Ports;
 use crate::support::{WAIT_TIMEOUT, eventually};
 
-/// Its memory is nearly full once it has a key, and its disk fails once when the log is closed.
 struct Machine {
     system: SystemEnvironment,
     disk: MemDisk,
-    memory_bytes: OnceLock<u64>,
-    has_started: OnceLock<()>,
+    metrics: Arc<Metrics>,
+    memory_bytes: AtomicU64,
+    before_log_closes: fn(&MemDisk),
+    /// Whatever holds the state of the first run also holds its transport.
+    first_transport: OnceLock<Weak<dyn Transport>>,
 }
 
-struct FailingClose(Box<dyn Driver>, MemDisk);
+struct ObservedLog(Box<dyn Driver>, MemDisk, fn(&MemDisk));
 
-impl Driver for FailingClose {
+impl Driver for ObservedLog {
     fn stop_waiting_for_space(&self) {
         self.0.stop_waiting_for_space();
     }
 
     fn close(self: Box<Self>) -> Result<(), WalError> {
-        self.1.fail_at_call(self.1.mutating_call_count());
+        self.2(&self.1);
         self.0.close()
     }
 }
 
 impl Environment for Machine {
     fn transport(&self, thread: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport> {
-        self.system.transport(thread, keyring)
+        let transport = self.system.transport(thread, keyring);
+        self.first_transport.get_or_init(|| Arc::downgrade(&transport));
+        transport
     }
 
     fn forwarder(&self, keyring: Option<&Keyring>) -> Arc<dyn Forwarder> {
@@ -57,20 +61,19 @@ impl Environment for Machine {
 
     fn start_log_writer(&self, opened: OpenedLog) -> io::Result<(Handle, Box<dyn Driver>)> {
         let (handle, driver) = self.system.start_log_writer(opened)?;
-        Ok((handle, Box::new(FailingClose(driver, self.disk.clone()))))
+        Ok((handle, Box::new(ObservedLog(driver, self.disk.clone(), self.before_log_closes))))
     }
 
     fn memory_bytes(&self) -> Option<u64> {
-        self.memory_bytes.get().copied()
-    }
-
-    fn observe_consensus(&self, _: &Consensus) {
-        assert!(self.has_started.set(()).is_ok(), "the node has started again");
+        Some(self.memory_bytes.load(Ordering::SeqCst))
     }
 }
 
-#[tokio::test]
-async fn an_io_error_while_the_node_stops_for_a_restart_is_final() {
+/// Runs a node until it has restarted for memory, or has failed.
+async fn run_out_of_memory(
+    prepare: fn(&Machine),
+    before_log_closes: fn(&MemDisk),
+) -> Result<(), NodeError> {
     let ports = Ports::reserve();
     let port = ports.at(0);
     let url = format!("http://127.0.0.1:{port}").parse().unwrap();
@@ -86,24 +89,59 @@ async fn an_io_error_while_the_node_stops_for_a_restart_is_final() {
         join_as: JoinAs::Voter,
     });
     config.limits.memory_max_bytes = MEMORY_MIN_BYTES;
+    // With high memory, one write is enough for a snapshot.
+    config.limits.state_max_bytes = 64 << 10;
     let machine = Arc::new(Machine {
         system: SystemEnvironment::new(false),
         disk: MemDisk::new(),
-        memory_bytes: OnceLock::new(),
-        has_started: OnceLock::new(),
+        metrics: Arc::default(),
+        memory_bytes: AtomicU64::new(0),
+        before_log_closes,
+        first_transport: OnceLock::new(),
     });
     let os = Os { disk: Arc::new(machine.disk.clone()), ..Os::system() };
-    let telemetry = Telemetry { metrics: Arc::new(Metrics::new()), traces: Traces::disabled() };
-    let deadline = tokio::time::sleep(3 * WAIT_TIMEOUT);
+    let telemetry = Telemetry { metrics: machine.metrics.clone(), traces: Traces::disabled() };
+    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+    let stopped = async { drop(stopped.await) };
     // As a task, it ends its start before later tasks respond. Memory that is high at the start
     // causes no restart.
-    let node = tokio::spawn(node::run(config, os, machine.clone(), telemetry, deadline));
+    let node = tokio::spawn(node::run(config, os, machine.clone(), telemetry, stopped));
     let client = tokio::task::spawn_blocking(move || {
-        let write = || http::send_request(port, &put("/v1/kv/k", "")).ok();
-        eventually("a write succeeds", WAIT_TIMEOUT, || write().filter(|it| it.status == 200));
-        machine.memory_bytes.set(MEMORY_MIN_BYTES / 100 * 85).unwrap();
+        eventually("a write succeeds", WAIT_TIMEOUT, || write(port));
+        prepare(&machine);
+        machine.memory_bytes.store(MEMORY_MIN_BYTES / 100 * 85, Ordering::SeqCst);
+        let is_released = || machine.first_transport.get().filter(|it| it.strong_count() == 0);
+        eventually("the old state is released", 3 * WAIT_TIMEOUT, is_released);
+        machine.memory_bytes.store(0, Ordering::SeqCst);
+        eventually("it serves or exits", WAIT_TIMEOUT, || {
+            write(port).or(stop.is_closed().then_some(()))
+        });
     });
-    let exit = node.await.unwrap();
     client.await.unwrap();
+    node.await.unwrap()
+}
+
+fn write(port: u16) -> Option<()> {
+    (http::send_request(port, &put("/v1/kv/k", vec![0; 20 << 10])).ok()?.status == 200)
+        .then_some(())
+}
+
+#[tokio::test]
+async fn an_io_error_while_the_node_stops_for_a_restart_is_final() {
+    let exit =
+        run_out_of_memory(|_| {}, |disk| disk.fail_at_call(disk.mutating_call_count())).await;
     assert!(matches!(exit, Err(NodeError::Disk(_))), "{exit:?}");
+}
+
+#[tokio::test]
+async fn a_snapshot_that_waits_for_space_does_not_keep_the_old_state() {
+    let block_snapshot = |machine: &Machine| {
+        machine.disk.set_capacity(0);
+        machine.memory_bytes.store(MEMORY_MIN_BYTES / 100 * 77, Ordering::SeqCst);
+        let no_errors = "bitacora_snapshots_total{op=\"create\",result=\"error\"} 0";
+        eventually("a snapshot waits", WAIT_TIMEOUT, || {
+            (!machine.metrics.render().contains(no_errors)).then_some(())
+        });
+    };
+    run_out_of_memory(block_snapshot, |disk| disk.set_capacity(u64::MAX)).await.unwrap();
 }

@@ -51,6 +51,8 @@ pub(crate) struct Context {
     pub(crate) lease_source: OnceLock<LeaseSource>,
     /// The last term in which this node has asked for the leases of the leader before.
     pub(crate) leases_inherited: watch::Sender<Term>,
+    /// Whether openraft has stopped.
+    pub(crate) has_stopped: watch::Sender<bool>,
 }
 
 impl Context {
@@ -103,6 +105,7 @@ pub(crate) mod tests {
             timing: TimingConfig::default(),
             lease_source: OnceLock::new(),
             leases_inherited: watch::Sender::default(),
+            has_stopped: watch::Sender::default(),
             history: HistoryLimit::of_bytes(1 << 20),
             state_max_bytes: 1 << 30,
             memory: Arc::new(ProcessMemory::new(0, || None)),

@@ -150,6 +150,7 @@ impl Consensus {
             health: parts.health,
             lease_source: OnceLock::new(),
             leases_inherited: watch::Sender::default(),
+            has_stopped: watch::Sender::default(),
         };
         // The disk of a node with a log may have lost votes. Such a node campaigns only
         // after its disk is confirmed (`members::lost_entries`).

@@ -540,5 +540,6 @@ impl Raft {
         if let Err(error) = self.inner.openraft.shutdown().await {
             tracing::warn!(event = "shutdown", %error, "consensus did not stop cleanly");
         }
+        self.inner.context.has_stopped.send_replace(true);
     }
 }

@@ -511,9 +511,11 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
                         .await
                         .is_ok()
                     {
-                        // An error would stop consensus before the node has finished its requests.
-                        // Nothing waits for this task: it ends with the runtime.
-                        return std::future::pending().await;
+                        // An earlier error would stop consensus before the node has finished its
+                        // requests. But the task must end, because it holds the whole state.
+                        let mut stopped = self.machine.shared.context.has_stopped.subscribe();
+                        drop(stopped.wait_for(|it| *it).await);
+                        return Err(error);
                     }
                     // A snapshot of the old view would contain, and need space for, what was
                     // deleted since.
