@@ -388,8 +388,10 @@ impl JsonStream {
     pub fn next(&mut self, timeout: Duration) -> io::Result<StreamItem> {
         self.connection.set_timeout(timeout);
         let delimiter = if self.is_sse { "\n\n" } else { "\n" };
+        // A search of the whole text after each chunk would take quadratic time.
+        let mut has_new_line = true;
         loop {
-            if let Some((one, rest)) = self.text.split_once(delimiter) {
+            if has_new_line && let Some((one, rest)) = self.text.split_once(delimiter) {
                 let (one, rest) = (one.to_owned(), rest.to_owned());
                 self.text = rest;
                 match self.parse_entry(&one) {
@@ -398,7 +400,10 @@ impl JsonStream {
                 }
             }
             match self.connection.read_chunk() {
-                Ok(Some(chunk)) => self.text.push_str(std::str::from_utf8(&chunk).unwrap()),
+                Ok(Some(chunk)) => {
+                    has_new_line = chunk.contains(&b'\n');
+                    self.text.push_str(std::str::from_utf8(&chunk).unwrap());
+                }
                 Ok(None) => return Ok(StreamItem::End),
                 Err(error) if error.kind() == ErrorKind::TimedOut => return Err(error),
                 Err(_) => return Ok(StreamItem::End),
