@@ -29,7 +29,8 @@ import pytest
 
 from cluster import ROOT, eventually, peers_option
 
-ASSETS = Path(os.environ.get("BITACORA_TEST_ASSETS", ROOT / "target/assets")).resolve()
+# Removed, because a node refuses variables that it does not know.
+ASSETS = Path(os.environ.pop("BITACORA_TEST_ASSETS", ROOT / "target/assets")).resolve()
 X86_64 = "x86_64-unknown-linux-musl"
 ARM64 = "aarch64-unknown-linux-musl"
 MACOS = "aarch64-apple-darwin"
@@ -116,7 +117,8 @@ def test_checksums_match():
 
 def test_files_carry_the_licences_of_the_dependencies(archives):
     licences = (archives[X86_64] / "THIRD-PARTY-LICENSES").read_text()
-    for expected in ("\ntokio 1.", "\nopenraft ", "Mozilla Public License", "Microsoft", "preact"):
+    # Evans wrote jemalloc, which is C code inside a crate.
+    for expected in ("\ntokio 1.", "\nopenraft ", "Mozilla Public License", "Evans", "preact"):
         assert expected in licences
     for wheel in map(zipfile.ZipFile, ASSETS.glob("*.whl")):
         (name,) = (it for it in wheel.namelist() if it.endswith("THIRD-PARTY-LICENSES"))
