@@ -291,10 +291,29 @@ impl Environment for SimEnvironment {
         let (handle, task) =
             wal_driver::spawn(opened, &process, disk, move || disk_latency.sample());
         self.internals.lock().unwrap().log = Some(handle.clone());
-        Ok((handle, Box::new(task)))
+        Ok((handle, Box::new(ClosingLog { task, net: self.net.clone(), me: self.me })))
     }
 
     fn observe_consensus(&self, consensus: &Consensus) {
         self.internals.lock().unwrap().consensus = Some(consensus.clone());
+    }
+}
+
+/// When a real node closes its log, its listener has ended. Without this, requests would reach the
+/// old run of a node that restarts within its process.
+struct ClosingLog {
+    task: wal_driver::LogTask,
+    net: Net,
+    me: usize,
+}
+
+impl bitacora_wal::Driver for ClosingLog {
+    fn stop_waiting_for_space(&self) {
+        self.task.stop_waiting_for_space();
+    }
+
+    fn close(self: Box<Self>) -> Result<(), bitacora_wal::WalError> {
+        self.net.stop_listening(self.me);
+        Box::new(self.task).close()
     }
 }

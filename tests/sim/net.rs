@@ -200,6 +200,10 @@ impl Net {
         receiver
     }
 
+    pub fn stop_listening(&self, node: usize) {
+        self.inner().hosts[node].routes = None;
+    }
+
     /// Called when a process has read its keys.
     pub fn set_keyring(&self, node: usize, keyring: Option<Keyring>) {
         self.inner().hosts[node].keyring = keyring;
