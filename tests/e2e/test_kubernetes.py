@@ -286,9 +286,11 @@ def test_scale_from_three_to_five_and_back(installed):
 
 def test_replace_the_disk_of_a_full_node(installed):
     # 120 of the 128 MiB that keys may take, written twice.
-    (installed.cluster.directory / "value").write_text("x" * (1 << 20))
-    fill = "k exec -i bitacora-0 -- bitacora put large/$((n % 120)) - <value >/dev/null"
-    installed.sh(f"for n in $(seq 240); do {fill}; done")
+    token = installed.sh("b token create large --write large/").strip()
+    put = f"curl -sSfk --fail-early -T /tmp/value --oauth2-bearer {token}"
+    put += ' "https://$BITACORA_SERVICE_HOST:5000/v1/kv/large/[0-119]"'
+    fill = f"k exec -i writer -- sh -c 'cat >/tmp/value && {put} && {put}'"
+    installed.sh(fill, "x" * (1 << 20))
     restarts = "k get pod bitacora-0 bitacora-2 -o jsonpath={..restartCount}"
     before = installed.sh(restarts)
     with installed.under_writes():
