@@ -224,7 +224,7 @@ fn failover_times_after_pause(flags: &[&str], rounds: usize) -> Vec<Duration> {
     let mut failover_times = Vec::new();
     for _ in 0..rounds {
         let leader = cluster.leader();
-        let other = cluster.followers()[0];
+        let other = (leader + 1) % 3;
         cluster.nodes[other].send(&put("/v1/kv/k", "before")).expect_status(200);
         let paused = Instant::now();
         cluster.nodes[leader].pause();
