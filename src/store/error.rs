@@ -104,6 +104,7 @@ error_codes! {
     NoSuchRoute = 404 "no_such_route" "There is no such route";
     NotAllowed = 403 "not_allowed" "The token does not allow this";
     NotAnObject = 400 "not_an_object" "The body is not a JSON object";
+    NotFollower = 403 "not_follower" "This node is the leader";
     NotLeader = 307 "not_leader" "Another node leads";
     NotReady = 503 "not_ready" "This node is not ready";
     NotUpgraded = 503 "not_upgraded" "Not all nodes support this request";
@@ -198,8 +199,8 @@ pub enum StoreError {
     )]
     OutcomeUnknown { reason: String },
     #[error(
-        "the write is applied and on the disks of a majority, but not yet on as many disks as \
-         acks= requires; do not send it again"
+        "the write is applied and on the disks of a majority, but not yet on all disks that \
+         the request requires; do not send it again"
     )]
     AcksMissing {
         /// The voters that have it so far.

@@ -11,7 +11,7 @@ use bitacora_state::command::{Command, Format, Outcome, Principal, Proposal, Sta
 use bitacora_telemetry::metrics::WritePhase;
 use bitacora_telemetry::traces::TraceId;
 use bitacora_telemetry::{Span, TraceContext};
-use bitacora_types::{Index, NodeName, Position, TokenId};
+use bitacora_types::{Index, NodeName, Position, RaftId, TokenId};
 use tokio::time::Instant;
 
 use super::error::{DiskShortage, StoreError};
@@ -42,6 +42,8 @@ pub struct WriteOptions {
     pub principal: Option<Principal>,
     /// How many voters must have the write on disk; `None`: a majority.
     pub acks: Option<Acks>,
+    /// A member that must also have it on disk. It may be a learner.
+    pub durable_on: Option<RaftId>,
     /// The trace context of the request.
     pub trace: Option<TraceContext>,
     /// The deadline.
@@ -141,7 +143,8 @@ impl Store {
         // The write is in flight until enough voters have it, so a leadership transfer waits for
         // them.
         let raft = &self.inner.consensus.raft;
-        let _in_flight = (wanted > 0).then(|| raft.delay_leadership_transfer());
+        let needs_more = wanted > 0 || options.durable_on.is_some();
+        let _in_flight = needs_more.then(|| raft.delay_leadership_transfer());
         let span = Span::current().context();
         let proposed = self.inner.consensus.propose(&proposal, span);
         let committed = tokio::time::timeout_at(deadline, proposed).await;
@@ -172,10 +175,8 @@ impl Store {
             Outcome::Txn(result) => Some(options.budget.overdraw(result.estimated_bytes())),
             _ => None,
         };
-        let enough = match wanted {
-            0 => true,
-            _ => Box::pin(raft.wait_for_acks(&committed, wanted, deadline)).await,
-        };
+        let enough = !needs_more
+            || Box::pin(raft.wait_for_acks(&committed, wanted, options.durable_on, deadline)).await;
         self.annotate_span(&committed);
         raft.log_ack_count(committed.position, wanted);
         let mut receipt = self.receipt(committed, options.trace.map(|trace| trace.trace));

@@ -279,7 +279,7 @@ class Scenario:
                 node.request("/v1/cluster")
                 node.request("/write", "POST", b"no json")
                 node.request("/nowhere")
-                node.request("/replicate", "POST", b"no message")
+                node.request("/append", "POST", b"no message")
 
     def start_load(self, seconds):
         """Starts `bench` and waits until its writes succeed."""

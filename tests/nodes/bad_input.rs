@@ -12,15 +12,8 @@ use support::cluster::{Cluster, Node};
 use support::http::{Connection, Request, Response, delete, get, post, put};
 use support::{WAIT_TIMEOUT, consistently, eventually};
 
-const PEER_ROUTES: [&str; 7] = [
-    "/replicate",
-    "/heartbeat",
-    "/vote",
-    "/pre-vote",
-    "/snapshot",
-    "/transfer-leader",
-    "/read-index",
-];
+const PEER_ROUTES: [&str; 7] =
+    ["/append", "/heartbeat", "/vote", "/pre-vote", "/snapshot", "/transfer-leader", "/read-index"];
 const LIMIT_KEY: usize = 4096;
 const LIMIT_VALUE: usize = 3 << 19;
 const LIMIT_BODY: usize = 3 << 20;
@@ -538,7 +531,7 @@ fn a_wrong_method_gets_405_with_allow_and_an_unknown_route_gets_404() {
         ("PUT", "/v1/kv", "GET,HEAD"),
         ("DELETE", "/v1/log", "GET,HEAD"),
         ("PUT", "/heartbeat", "GET,HEAD,POST"),
-        ("GET", "/replicate", "POST"),
+        ("GET", "/append", "POST"),
         ("GET", "/vote", "POST"),
         ("GET", "/escribir", "POST"),
         ("POST", "/readyz", "GET,HEAD"),
@@ -759,7 +752,7 @@ fn non_contiguous_entries_are_refused() {
             entry.extend(7_u64.to_le_bytes());
             body.extend(u32::try_from(entry.len()).unwrap().to_le_bytes());
             body.extend(entry);
-            for route in ["/replicate", "/heartbeat"] {
+            for route in ["/append", "/heartbeat"] {
                 let response = node.send(&post(route, peer.seal(&body)));
                 assert_problem(&response, 400, "bad_peer_message");
             }
@@ -873,8 +866,7 @@ fn cross_origin_writes_are_refused_on_every_route() {
     shared.assert_unchanged(|cluster| {
         let requests = [
             post("/write", r#"{"k":"v"}"#),
-            post("/escribir", r#"{"k":"v"}"#),
-            post("/replicar", "junk"),
+            post("/replicate", r#"{"k":"v"}"#),
             put("/v1/kv/k", "v"),
             delete("/v1/kv/k"),
             post("/v1/cluster/transfer", ""),

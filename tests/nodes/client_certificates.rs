@@ -157,7 +157,7 @@ fn a_certificate_reads_and_writes_all_keys_at_any_node_under_its_own_name() {
 fn a_client_certificate_never_authenticates_a_node_sc4() {
     let setup = Setup::start(1);
     let (node, tls) = (&setup.cluster.nodes[0], setup.client("node.bitacora.internal"));
-    for route in ["/propose", "/replicate", "/control"] {
+    for route in ["/propose", "/append", "/control"] {
         let request = post(route, "").header("Bitacora-Forwarded", "node2");
         send(node, &tls, &request).unwrap().expect_status(404);
     }

@@ -164,16 +164,20 @@ fn legacy_error_responses_are_preserved() {
     assert_eq!(refused.header("content-type"), Some("application/json"));
     for position in cluster.followers() {
         let node = &cluster.nodes[position];
-        // Legacy followers accepted any message. These nodes accept only messages between
-        // nodes.
-        let refused = node.send(&post("/replicar", r#"{"clave":"valor"}"#)).expect_status(400);
-        assert!(refused.field("error").is_string(), "{refused}");
+        for body in ["clave=valor", "[1", r#"1,"a":2"#, ""] {
+            let refused = node.send(&post("/replicar", body)).expect_status(400);
+            assert_eq!(refused.field("error"), "El cuerpo no es JSON válido.");
+        }
+        let foreign = post("/replicar", r#"{"k":"v"}"#).header("Origin", "http://evil.example");
+        node.send(&foreign).expect_status(403);
         let refused = node.send(&post("/escribir", r#"{"clave":"valor"}"#)).expect_status(403);
         assert_eq!(refused.text(), NOT_A_LEADER);
         assert_eq!(refused.header("content-type"), Some("application/json"));
     }
     let bad = leader.send(&post("/escribir", "clave=valor")).expect_status(400);
-    assert!(bad.field("error").is_string(), "{bad}");
+    assert_eq!(bad.field("error"), "El cuerpo no es JSON válido.");
+    let foreign = post("/escribir", r#"{"k":"v"}"#).header("Origin", "http://evil.example");
+    leader.send(&foreign).expect_status(403);
     let keys = leader.send(&get("/v1/kv")).expect_status(200).field("items");
     assert_eq!(keys.as_array().unwrap().len(), 0, "something was written: {keys}");
 }

@@ -53,6 +53,7 @@ mod partitions;
 mod recipes;
 mod regressions;
 mod repeated_messages;
+mod replicate;
 mod restart;
 mod retries;
 mod rust_client;

@@ -332,7 +332,7 @@ fn a_snapshot_behind_the_followers_log_does_not_crash_it() {
     cluster.nodes[leader].kill();
     cluster.nodes[other].kill();
     let node = &cluster.nodes[follower];
-    let response = node.send(&post("/replicate", link.entries(term, last, 3))).expect_status(200);
+    let response = node.send(&post("/append", link.entries(term, last, 3))).expect_status(200);
     assert_eq!(response.body, [1, 0], "all of it is on disk");
 
     // The first two of these three entries are now committed and in a snapshot.
@@ -383,12 +383,12 @@ fn uncommitted_entries_are_discarded_when_a_snapshot_extends_past_them() {
     // A second leader sent three entries to this node only. Then a third leader was elected without
     // these entries. Its log has entries of the first term in their place, and more.
     let response =
-        node.send(&post("/replicate", second.entries(term + 1, last, 3))).expect_status(200);
+        node.send(&post("/append", second.entries(term + 1, last, 3))).expect_status(200);
     assert_eq!(response.body, [1, 0], "all of it is on disk");
     let covered = (last.0, last.1 + 10);
     install_snapshot(node, &third, term + 2, covered);
     let next = third.entries(term + 2, covered, 1);
-    assert_eq!(node.send(&post("/replicate", next.clone())).expect_status(200).body, [1, 0]);
+    assert_eq!(node.send(&post("/append", next.clone())).expect_status(200).body, [1, 0]);
 
     cluster.nodes[follower].kill();
     cluster.nodes[follower].start();
@@ -399,7 +399,7 @@ fn uncommitted_entries_are_discarded_when_a_snapshot_extends_past_them() {
             .filter(|it| it.status == 200)
     });
     let replicate =
-        || node.try_send(&post("/replicate", next.clone())).ok().filter(|it| it.status == 200);
+        || node.try_send(&post("/append", next.clone())).ok().filter(|it| it.status == 200);
     let response = eventually("it accepts entries again", WAIT_TIMEOUT, replicate);
     assert_eq!(response.body, [1, 0]);
 }

@@ -361,8 +361,9 @@ fn only_nodes_with_the_secret_can_send_messages_to_nodes() {
     let before = cluster.agreed_leadership();
     for receiver in &cluster.nodes {
         let routes = Rpc::ALL.map(|rpc| (rpc.path(), 404));
-        // A legacy route. It is no secret that this path exists, but it needs a token.
-        for (route, refused) in routes.into_iter().chain([("/replicar", 401)]) {
+        // These are routes for clients.
+        for (route, refused) in routes.into_iter().chain([("/replicar", 401), ("/replicate", 401)])
+        {
             let message = post(route, "no message");
             let encrypted = |config| {
                 let connection = Connection::open_tls(receiver.port, config);

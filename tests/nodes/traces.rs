@@ -58,7 +58,7 @@ fn one_write_is_one_tree_from_the_client_over_the_leader_to_every_followers_disk
             && named(spans, "PUT /v1/kv/{key}").len() == 1
             && named(spans, "POST /propose").len() == 1
             // For each follower, one span of the leader and one of the follower.
-            && named(spans, "POST /replicate").len() == 4
+            && named(spans, "POST /append").len() == 4
             && named(spans, "raft.apply").len() == 3
     };
     let spans = collector.wait_for_trace(TRACE_ID, is_complete);
@@ -96,7 +96,7 @@ fn one_write_is_one_tree_from_the_client_over_the_leader_to_every_followers_disk
     assert_eq!(batch.links, vec![(TRACE_ID.to_owned(), write.id.clone())]);
 
     // For each follower: the message, the node that received it, and that node's disk.
-    let messages = named(&spans, "POST /replicate");
+    let messages = named(&spans, "POST /append");
     let sent: Vec<_> = messages.iter().filter(|s| s.kind == SpanKind::Client).collect();
     let peers: BTreeSet<_> = sent.iter().map(|s| s.attributes["bitacora.peer"].clone()).collect();
     let others: BTreeSet<_> = followers.iter().map(|at| cluster.nodes[*at].name.clone()).collect();
@@ -181,7 +181,7 @@ fn heartbeats_votes_probes_and_scrapes_have_no_spans() {
         "raft.append",
         "wal.append",
         "wal.fsync",
-        "POST /replicate",
+        "POST /append",
         "raft.apply",
     ]
     .into();
@@ -351,7 +351,7 @@ fn a_forwarded_request_inherits_the_sampling_decision() {
 fn an_invalid_peer_message_creates_no_span() {
     let collector = Collector::start();
     let cluster = start_traced(&collector.url(), &[]);
-    for route in ["/replicate", "/replicar", "/snapshot"] {
+    for route in ["/append", "/snapshot"] {
         let junk = post(route, "junk").header("traceparent", TRACEPARENT);
         let response = cluster.nodes[0].send(&junk);
         assert!(response.status >= 400, "{response}");
@@ -395,7 +395,7 @@ fn retries_to_a_dead_follower_add_a_bounded_number_of_spans() {
     eventually("many more attempts", WAIT_TIMEOUT, || (failed() >= before + 12.0).then_some(()));
     let tries = collector.spans();
     let tries =
-        tries.iter().filter(|s| s.trace == TRACE_ID && s.name == "POST /replicate" && s.is_error);
+        tries.iter().filter(|s| s.trace == TRACE_ID && s.name == "POST /append" && s.is_error);
     assert!((1..=8).contains(&tries.count()), "of a dozen attempts those of the first two seconds");
 }
 

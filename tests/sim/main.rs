@@ -37,6 +37,7 @@ mod net;
 mod operator;
 mod plan;
 mod quota_client;
+mod replicate;
 mod restore;
 mod run;
 mod secret_rotation;
@@ -76,6 +77,7 @@ const REQUIRED_COUNTERS: [&str; 41] = [
     "histories_read",
     "journal_gaps_reported",
     "journal_lines_checked",
+    "replicate_checked",
     "leadership_reclaimed",
     "keys_expired",
     "leases_expired",

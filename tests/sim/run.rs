@@ -163,6 +163,7 @@ pub async fn run(plan: Plan) -> Report {
             run.check_preferred_leader().await;
         }
         run.check_lease_handover(&clients).await;
+        run.check_replicate(&clients).await;
         // Last: if the gate fails, the cluster serves no more.
         run.check_upgrade_gate().await;
     }

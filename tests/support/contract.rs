@@ -25,8 +25,7 @@ const GENERIC_ERROR_CODES: [&str; 9] = [
 
 /// Whether nodes, and not clients, send such requests.
 fn is_peer_request(request: &Request, path: &str) -> bool {
-    let is_message =
-        Rpc::ALL.iter().any(|rpc| rpc.path() == path) || ["/replicar", "/propose"].contains(&path);
+    let is_message = Rpc::ALL.iter().any(|rpc| rpc.path() == path) || path == "/propose";
     let is_forwarded = |(name, _): &(String, String)| name.starts_with("Bitacora-");
     (is_message && request.method == "POST") || request.headers.iter().any(is_forwarded)
 }

@@ -229,7 +229,7 @@ impl Handler for Consensus {
         Box::pin(async move {
             cluster.wait_until_rpc_allowed(from, rpc).await?;
             match rpc {
-                Rpc::Replicate => {
+                Rpc::Append => {
                     let check_space =
                         |entries: &[_], bytes| disks.check_space_for_entries(entries, bytes);
                     raft.handle_append_entries(from, body, trace, check_space).await

@@ -68,7 +68,7 @@ impl ReplicationSpans {
     /// The span of a received message with entries. `trace` is the trace context that the leader
     /// has sent. The envelope was checked before, so a foreign message gets no span.
     pub(super) fn receive_span(&self, trace: Option<TraceContext>) -> Span {
-        self.traces.child_span(trace, "POST /replicate", Kind::Server, None)
+        self.traces.child_span(trace, "POST /append", Kind::Server, None)
     }
 
     /// Remembers the trace of the entry at `index`, and that the entry came at `at`.
@@ -142,7 +142,7 @@ impl ReplicationSpans {
     ) -> Span {
         let mut marks = self.marks.within(first, last);
         marks.retain(|mark| now.saturating_sub(mark.at) <= RETRY_AGE_THRESHOLD);
-        let span = self.traces.child_span(parent(&marks), "POST /replicate", Kind::Client, None);
+        let span = self.traces.child_span(parent(&marks), "POST /append", Kind::Client, None);
         annotate(&span, &marks, first, last);
         span.set_attribute("bitacora.peer", peer.as_str());
         span

@@ -202,27 +202,27 @@ mod tests {
     #[tokio::test]
     async fn messages_of_one_lane_share_a_connection_and_other_lanes_have_their_own() {
         let pair = Pair::new().await;
-        let (first, mut stream) = pair.round_trip(Rpc::Replicate, &ok("one")).await;
+        let (first, mut stream) = pair.round_trip(Rpc::Append, &ok("one")).await;
         assert_eq!(first.unwrap(), "one");
         assert_eq!(pair.round_trip(Rpc::Heartbeat, &ok("two")).await.0.unwrap(), "two");
         let node = async {
             read_request(&mut stream).await;
             stream.write_all(ok("three").as_bytes()).await.unwrap();
         };
-        assert_eq!(tokio::join!(pair.call(Rpc::Replicate), node).0.unwrap(), "three");
+        assert_eq!(tokio::join!(pair.call(Rpc::Append), node).0.unwrap(), "three");
     }
 
     #[tokio::test]
     async fn late_response_never_counts_for_the_next_message_pc1() {
         let pair = Pair::new().await;
         let mut slow = tokio::select! {
-            response = pair.call(Rpc::Replicate) => panic!("nobody has answered: {response:?}"),
+            response = pair.call(Rpc::Append) => panic!("nobody has answered: {response:?}"),
             stream = pair.accept() => stream,
         };
         assert_eq!(timeout(TIMEOUT, slow.read(&mut [0])).await.unwrap().unwrap(), 0, "closed");
-        let (twice, _open) = pair.round_trip(Rpc::Replicate, &(ok("one") + &ok("one more"))).await;
+        let (twice, _open) = pair.round_trip(Rpc::Append, &(ok("one") + &ok("one more"))).await;
         assert_eq!(twice.unwrap(), "one");
-        assert_eq!(pair.round_trip(Rpc::Replicate, &ok("two")).await.0.unwrap(), "two");
+        assert_eq!(pair.round_trip(Rpc::Append, &ok("two")).await.0.unwrap(), "two");
     }
 
     #[tokio::test]

@@ -53,7 +53,7 @@ pub fn extra_timeout_for_size(bytes: u64) -> Duration {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rpc {
     /// Entries for the receiver's log.
-    Replicate,
+    Append,
     /// Tells the receiver that the leader is alive. Also confirms the leader before a linearizable
     /// read.
     Heartbeat,
@@ -74,7 +74,7 @@ pub enum Rpc {
 impl Rpc {
     /// Every kind.
     pub const ALL: [Self; 8] = [
-        Self::Replicate,
+        Self::Append,
         Self::Heartbeat,
         Self::Vote,
         Self::PreVote,
@@ -87,7 +87,7 @@ impl Rpc {
     /// The path of the request.
     pub const fn path(self) -> &'static str {
         match self {
-            Self::Replicate => "/replicate",
+            Self::Append => "/append",
             Self::Heartbeat => "/heartbeat",
             Self::Vote => "/vote",
             Self::PreVote => "/pre-vote",
@@ -101,7 +101,7 @@ impl Rpc {
     /// The connections that carry it. A heartbeat never waits behind entries or a snapshot.
     pub const fn traffic_class(self) -> TrafficClass {
         match self {
-            Self::Replicate => TrafficClass::Log,
+            Self::Append => TrafficClass::Log,
             Self::Heartbeat
             | Self::Vote
             | Self::PreVote

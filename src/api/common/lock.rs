@@ -42,7 +42,8 @@ pub(crate) async fn propose_cleanup(
     deadline: Instant,
 ) -> Result<Receipt, ApiError> {
     let budget = budget.with_class(Class::Critical);
-    let options = WriteOptions { budget, principal, acks: None, trace: None, deadline };
+    let options =
+        WriteOptions { budget, principal, acks: None, durable_on: None, trace: None, deadline };
     let routing =
         Routing { retry: Retry::Idempotent, ..Routing::new(deadline, &options.budget, 0) };
     write::propose(app, command, &options, &routing).await

@@ -22,9 +22,6 @@ pub(crate) const LOCKS_PREFIX: &str = "/v1/locks/";
 /// The path at which the leader takes the writes of other nodes.
 pub(crate) const PROPOSE_PATH: &str = "/propose";
 
-/// The legacy API's name for the path `/replicate`.
-pub(crate) const LEGACY_REPLICATE_PATH: &str = "/replicar";
-
 /// Path prefix of the writes with an id.
 pub(crate) const WRITES_PREFIX: &str = "/v1/writes/";
 /// The id that a client gives to a write, so that it can send the write again.

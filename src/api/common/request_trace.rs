@@ -9,12 +9,13 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, request::Parts};
 use axum::response::Response;
+use bitacora_peer::Rpc;
 use bitacora_telemetry::endpoints::EndpointInfo;
 use bitacora_telemetry::traces::{TraceId, request_span};
 use bitacora_telemetry::{Exemplar, Span, TraceContext, Traces};
 use bitacora_types::whole_ms;
 
-use super::names::{ERROR_CODE, FORWARDED_BY, LEGACY_REPLICATE_PATH, TRACEPARENT};
+use super::names::{ERROR_CODE, FORWARDED_BY, TRACEPARENT};
 
 const TRACE_ID: HeaderName = HeaderName::from_static("trace-id");
 
@@ -66,7 +67,7 @@ impl RequestTrace {
         recorded.set_attribute("http.route", endpoint.route);
         // The leader gets the client's own trace context, even if this node does not record it. A
         // message between nodes is recorded after its envelope is decoded.
-        let is_message = ["/replicate", LEGACY_REPLICATE_PATH].contains(&endpoint.route);
+        let is_message = endpoint.route == Rpc::Append.path();
         let is_decided_locally = traces.is_enabled() && !is_message;
         let propagated = incoming
             .map(|it| TraceContext { is_sampled: it.is_sampled && !is_decided_locally, ..it });

@@ -120,10 +120,10 @@ pub(crate) fn result_label(error: &ApiError) -> WriteResult {
         BodyTimeout, BodyTooLarge, ChangeInProgress, ChangeRefused, ChangesForgotten, CrossOrigin,
         DiskFull, FaultsDisabled, Internal, KeyNotFound, KeyTooLarge, LeaseNotFound, LockTaken,
         LogTrimmed, MethodNotAllowed, NoLeader, NoQuorum, NoSuchMember, NoSuchRoute, NotAllowed,
-        NotAnObject, NotLeader, NotReady, NotUpgraded, OtherWrite, Overloaded, PreconditionFailed,
-        ShuttingDown, StateFull, Timeout, TlsNeeded, TokenExists, TokenNeeded, TokenNotFound,
-        TxnFailed, UnknownHost, ValueTooLarge, WriteCancelled, WriteNotFound, WrongCluster,
-        WrongNode,
+        NotAnObject, NotFollower, NotLeader, NotReady, NotUpgraded, OtherWrite, Overloaded,
+        PreconditionFailed, ShuttingDown, StateFull, Timeout, TlsNeeded, TokenExists, TokenNeeded,
+        TokenNotFound, TxnFailed, UnknownHost, ValueTooLarge, WriteCancelled, WriteNotFound,
+        WrongCluster, WrongNode,
     };
     match error.code() {
         PreconditionFailed | TxnFailed | WriteCancelled => WriteResult::Rejected,
@@ -140,8 +140,8 @@ pub(crate) fn result_label(error: &ApiError) -> WriteResult {
         | BodyEncoded | BodyTimeout | BodyTooLarge | ChangeInProgress | ChangeRefused
         | ChangesForgotten | CrossOrigin | FaultsDisabled | KeyNotFound | KeyTooLarge
         | LeaseNotFound | LockTaken | LogTrimmed | MethodNotAllowed | NoSuchMember
-        | NoSuchRoute | NotAllowed | NotAnObject | OtherWrite | TlsNeeded | TokenExists
-        | TokenNeeded | TokenNotFound | UnknownHost | ValueTooLarge | WriteNotFound
-        | WrongCluster | WrongNode => WriteResult::Invalid,
+        | NoSuchRoute | NotAllowed | NotAnObject | NotFollower | OtherWrite | TlsNeeded
+        | TokenExists | TokenNeeded | TokenNotFound | UnknownHost | ValueTooLarge
+        | WriteNotFound | WrongCluster | WrongNode => WriteResult::Invalid,
     }
 }

@@ -183,8 +183,14 @@ impl Call {
         let Self { app, trace, deadline, .. } = self;
         let count = write::start_outcome_recorder(app, op, *trace);
         let (budget, principal) = (self.budget.clone(), self.access.principal());
-        let options =
-            WriteOptions { budget, principal, acks: None, trace: *trace, deadline: *deadline };
+        let options = WriteOptions {
+            budget,
+            principal,
+            acks: None,
+            durable_on: None,
+            trace: *trace,
+            deadline: *deadline,
+        };
         let Receipt { position, outcome, revision, previous_revision, .. } =
             count(write::submit(app, (command, self.body.len()), &options, None).await)?;
         if app.store.next_index() <= position.index {

@@ -149,8 +149,14 @@ impl<'a> Waiter<'a> {
         let Call { app, budget, access, trace, .. } = self.call;
         let (principal, deadline) =
             (access.principal(), Instant::now() + app.config.limits.request_timeout);
-        let options =
-            WriteOptions { budget: budget.clone(), principal, acks: None, trace: *trace, deadline };
+        let options = WriteOptions {
+            budget: budget.clone(),
+            principal,
+            acks: None,
+            durable_on: None,
+            trace: *trace,
+            deadline,
+        };
         let routing =
             Routing { retry: Retry::IdempotentWrite, ..Routing::new(deadline, budget, 0) };
         let count = write::start_outcome_recorder(app, WriteOp::Write, *trace);

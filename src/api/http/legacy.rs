@@ -3,26 +3,29 @@
 //!
 //! They use the same handlers as the English routes. Only this file of the API has Spanish texts.
 
+use axum::Json;
 use axum::extract::{Request, State};
-use axum::http::StatusCode;
 use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use bitacora_peer::Rpc;
+use bitacora_config::LogLanguage;
 use bitacora_state::command::Command;
+use bitacora_types::{Key, Value};
+use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::data::put::{self, WriteEndpoint};
-use super::peers;
 use crate::api::App;
-use crate::api::common::error::{self, ApiError};
-use crate::api::common::params::Params;
+use crate::api::common::error::ApiError;
+use crate::api::common::params::{self, Params};
 use crate::store::{Acks, ErrorCode, Event, Role};
 
-const WRITTEN_MESSAGE: &str = "Datos escritos y replicados exitosamente.";
+pub(crate) const PATHS: [&str; 2] = ["/escribir", "/replicar"];
+/// The key for a body without fields. The legacy program has a variable with this name.
+const BODY_KEY: &str = "datos";
 const NOT_LEADER_MESSAGE: &str = "Este nodo no es un líder.";
 const NO_QUORUM_MESSAGE: &str = "No hay suficientes confirmaciones de seguidores.";
-const IS_LEADER_MESSAGE: &str = "Este nodo es el líder y no puede replicarse.";
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct LegacySuccess {
@@ -30,59 +33,106 @@ pub(crate) struct LegacySuccess {
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct LegacyError<'a> {
-    error: &'a str,
-}
-
-fn failure(status: StatusCode, error: &str) -> Response {
-    (status, axum::Json(LegacyError { error })).into_response()
+pub(crate) struct LegacyError {
+    error: &'static str,
+    /// The URL of the leader.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lider: Option<String>,
 }
 
 /// `POST /escribir`: responds like the legacy program's leader and followers.
-pub(crate) async fn write(State(app): State<App>, request: Request) -> Response {
+pub(crate) async fn write(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
     // Without a known leader the request continues, and fails with the legacy error "not enough
     // confirmations".
     let status = app.store.status();
     if status.role != Role::Leader && status.leader.is_some() {
         app.store.log_event(&Event::NotLeader(status.leader().map(Into::into)));
-        return failure(StatusCode::FORBIDDEN, NOT_LEADER_MESSAGE);
+        // With `ES_LIDER` the body is exactly the legacy program's, and the terminal names the
+        // leader.
+        let leader =
+            status.leader().filter(|_| app.config.telemetry.language == LogLanguage::English);
+        let lider = leader.map(|it| app.auth.client_url(&it.client_url));
+        let body = Json(LegacyError { error: NOT_LEADER_MESSAGE, lider });
+        return Ok((StatusCode::FORBIDDEN, body).into_response());
     }
     let confirmations = app.config.legacy_min_acks;
     let acks = confirmations.map(|followers| Acks::Followers(u64::from(followers)));
     let kind = WriteEndpoint { acks, may_forward: Some(false), ..WriteEndpoint::default() };
-    let build = |_: &Parts, body, _: &mut Params| put::parse_pairs(&body).map(Command::put_all);
-    match put::perform_write(&app, kind, request, build).await {
-        Ok(_) => axum::Json(LegacySuccess { success: WRITTEN_MESSAGE }).into_response(),
-        Err(error) => error_response(&error),
-    }
+    write_body(&app, kind, request, "Datos escritos y replicados exitosamente.").await
 }
 
-/// Uses the legacy text for errors that the legacy API had. Other errors keep their English text.
-pub(crate) fn error_response(error: &ApiError) -> Response {
-    match error.code() {
-        ErrorCode::Timeout
-        | ErrorCode::NoLeader
-        | ErrorCode::NoQuorum
-        | ErrorCode::NotReady
-        | ErrorCode::BadAcks
-        | ErrorCode::Overloaded => failure(StatusCode::INTERNAL_SERVER_ERROR, NO_QUORUM_MESSAGE),
-        ErrorCode::NotLeader => failure(StatusCode::FORBIDDEN, NOT_LEADER_MESSAGE),
-        _ => as_json(error),
-    }
+/// `POST /replicar`: `POST /replicate` with the legacy program's responses.
+pub(crate) async fn replicate(
+    State(app): State<App>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let kind = WriteEndpoint::on_follower(&app)?;
+    write_body(&app, kind, request, "Datos replicados exitosamente.").await
 }
 
-fn as_json(error: &ApiError) -> Response {
-    failure(error::http_status(error.code()), error.detail())
+async fn write_body(
+    app: &App,
+    kind: WriteEndpoint,
+    request: Request,
+    success: &'static str,
+) -> Result<Response, ApiError> {
+    let build = |head: &Parts, body, _: &mut Params| {
+        params::refuse_precondition(&head.headers)?;
+        parse_body(&body).map(Command::put_all)
+    };
+    put::perform_write(app, kind, request, build).await?;
+    Ok(Json(LegacySuccess { success }).into_response())
 }
 
-/// `POST /replicar`: a message between nodes, as on `/replicate`. If the message is not valid, a
-/// leader responds with the legacy text.
-pub(crate) async fn replicate(State(app): State<App>, request: Request) -> Response {
-    match peers::handle_message(app.peer_context(), Rpc::Replicate, request).await {
-        Ok(response) => response.into_response(),
-        Err(_) if app.store.status().role == Role::Leader => {
-            failure(StatusCode::FORBIDDEN, IS_LEADER_MESSAGE)
+/// The legacy program accepts any JSON.
+fn parse_body(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
+    match put::parse_pairs(body) {
+        Err(error) if error.code() == ErrorCode::NotAnObject => {
+            let json = serde_json::from_slice(body).map_err(|error| put::bad_json(&error))?;
+            Ok(vec![(Key::new(BODY_KEY)?, put::parse_field_value(json)?)])
         }
-        Err(error) => as_json(&error),
+        pairs => pairs,
+    }
+}
+
+/// Replaces a problem document by a short Spanish error. The headers keep its code.
+pub(crate) fn to_legacy_error(mut response: Response) -> Response {
+    let Some(cause) = response.extensions_mut().remove::<ApiError>() else { return response };
+    let error = message(cause.code());
+    let status = match error {
+        NO_QUORUM_MESSAGE => StatusCode::INTERNAL_SERVER_ERROR,
+        NOT_LEADER_MESSAGE => StatusCode::FORBIDDEN,
+        _ => response.status(),
+    };
+    let mut headers = std::mem::take(response.headers_mut());
+    headers.remove(header::CONTENT_TYPE);
+    (status, headers, Json(LegacyError { error, lider: None })).into_response()
+}
+
+const fn message(code: ErrorCode) -> &'static str {
+    use ErrorCode as Code;
+    match code {
+        Code::Timeout
+        | Code::NoLeader
+        | Code::NoQuorum
+        | Code::NotReady
+        | Code::BadAcks
+        | Code::Overloaded => NO_QUORUM_MESSAGE,
+        Code::NotLeader => NOT_LEADER_MESSAGE,
+        Code::NotFollower => "Este nodo es el líder y no puede replicarse.",
+        Code::BadJson => "El cuerpo no es JSON válido.",
+        Code::BadKey | Code::KeyTooLarge => "Una clave está vacía o es demasiado larga.",
+        Code::BodyTooLarge | Code::ValueTooLarge => "Los datos son demasiado grandes.",
+        Code::BodyTimeout => "El cuerpo no llegó a tiempo.",
+        Code::BodyEncoded => "Envía el cuerpo sin comprimir.",
+        Code::BadParameter | Code::BadRequest => "Un parámetro o una cabecera no es válido.",
+        Code::MethodNotAllowed => "Usa el método POST.",
+        Code::TlsNeeded => "Usa https://.",
+        Code::TokenNeeded => "Falta un token válido.",
+        Code::NotAllowed => "El token no permite escribir estas claves.",
+        Code::CrossOrigin | Code::UnknownHost => "Esta página web no puede escribir aquí.",
+        Code::DiskFull | Code::StateFull => "No queda espacio: borra algunas claves.",
+        Code::ShuttingDown => "Este nodo se está deteniendo.",
+        _ => "La escritura falló: mira la cabecera Bitacora-Error-Code.",
     }
 }

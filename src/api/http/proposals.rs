@@ -9,6 +9,7 @@ use bitacora_peer::MESSAGE_MAX_BYTES;
 use bitacora_state::command::{Command, Proposal, decode_proposal};
 use bitacora_telemetry::TraceContext;
 use bitacora_telemetry::traces::request_span;
+use bitacora_types::RaftId;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::Instant;
@@ -65,8 +66,9 @@ async fn propose(
         Some(command).filter(|it| !matches!(it, Command::Upgrade { .. } | Command::Token(_)))
     };
     let commands: Option<Vec<_>> = write.proposals.iter().map(decode).collect();
-    let acks = write.acks.map(Into::into);
-    let options = WriteOptions { budget: budget.clone(), principal, acks, trace, deadline };
+    let (acks, durable_on) = (write.acks.map(Into::into), write.durable_on.map(RaftId::new));
+    let options =
+        WriteOptions { budget: budget.clone(), principal, acks, durable_on, trace, deadline };
     let routing = Routing { is_forwarded: true, ..Routing::new(deadline, budget, 0) };
     match (commands.as_deref(), write.is_group) {
         (Some([command]), false) => {

@@ -59,7 +59,6 @@ pub fn router(state: BootstrapState) -> Router {
         .route("/heartbeat", get(heartbeat))
         .route("/metrics", get(metrics))
         .route(Rpc::Control.path(), post(bootstrap))
-        .route("/escribir", post(escribir))
         .method_not_allowed_fallback(not_ready)
         .fallback(not_ready)
         .layer(middleware::from_fn_with_state(state.auth.clone(), origin::origin_middleware))
@@ -115,15 +114,13 @@ async fn heartbeat(
     }))
 }
 
-async fn escribir(State(state): State<BootstrapState>, request: Request) -> Response {
-    legacy::error_response(&not_ready_error(&state, &request))
-}
-
 async fn not_ready(State(state): State<BootstrapState>, request: Request) -> Response {
     let refused = not_ready_error(&state, &request).into_response();
     let is_etcd = request.uri().path().starts_with(ETCD_PREFIX);
     if is_etcd {
         etcd::to_etcd_error(refused, etcd::Encoding::from_headers(request.headers()))
+    } else if legacy::PATHS.contains(&request.uri().path()) {
+        legacy::to_legacy_error(refused)
     } else {
         refused
     }

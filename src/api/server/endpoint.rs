@@ -135,6 +135,28 @@ impl Endpoint {
             .traced()
     }
 
+    /// What the Spanish routes have in common.
+    pub(super) const fn with_legacy_defaults(self) -> Self {
+        self.query(WRITE)
+            .required_body(&[(JSON, "AnyJson")])
+            .responses(&[
+                (200, JSON, "LegacySuccess"),
+                (400, JSON, "LegacyError"),
+                (401, JSON, "LegacyError"),
+                (403, JSON, "LegacyError"),
+                (408, JSON, "LegacyError"),
+                (409, JSON, "LegacyError"),
+                (413, JSON, "LegacyError"),
+                (415, JSON, "LegacyError"),
+                (421, JSON, "LegacyError"),
+                (422, JSON, "LegacyError"),
+                (500, JSON, "LegacyError"),
+                (503, JSON, "LegacyError"),
+                (507, JSON, "LegacyError"),
+            ])
+            .traced()
+    }
+
     pub(super) const fn class(self, class: Class) -> Self {
         Self { class, ..self }
     }

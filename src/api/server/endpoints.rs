@@ -21,7 +21,7 @@ use crate::api::common::auth::access::Permission::{
     Admin, AnyKey, Authenticated, Metrics, Public, ReadAllKeys, WriteAnyKey,
 };
 use crate::api::common::feed;
-use crate::api::common::names::{LEGACY_REPLICATE_PATH, PROPOSE_PATH};
+use crate::api::common::names::PROPOSE_PATH;
 use crate::api::common::params::{self, IDEMPOTENCY_KEY, KEY_WRITE_HEADERS, WRITE};
 use crate::api::http::admin::{activity, backup, cluster, doctor, faults, health, members, tokens};
 use crate::api::http::data::{
@@ -33,9 +33,9 @@ use crate::store::ErrorCode::{
     self, BadAcks, BadFault, BadJson, BadKey, BadParameter, BadRequest, BodyTimeout, BodyTooLarge,
     ChangeInProgress, ChangeRefused, ChangesForgotten, DiskFull, FaultsDisabled, Internal,
     KeyNotFound, KeyTooLarge, LeaseNotFound, LockTaken, LogTrimmed, NoLeader, NoQuorum,
-    NoSuchMember, NotAnObject, NotLeader, NotReady, NotUpgraded, OtherWrite, PreconditionFailed,
-    ShuttingDown, StateFull, Timeout, TokenExists, TokenNotFound, TxnFailed, ValueTooLarge,
-    WriteCancelled, WriteNotFound, WrongNode,
+    NoSuchMember, NotAnObject, NotFollower, NotLeader, NotReady, NotUpgraded, OtherWrite,
+    PreconditionFailed, ShuttingDown, StateFull, Timeout, TokenExists, TokenNotFound, TxnFailed,
+    ValueTooLarge, WriteCancelled, WriteNotFound, WrongNode,
 };
 
 const BYTES: &str = "application/octet-stream";
@@ -188,6 +188,16 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .with_write_defaults()
     .required_body(&[(JSON, "Pairs")])
     .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, JSON_ERRORS, &[ValueTooLarge]]),
+    post("/replicate", WriteAnyKey, handler!(put::replicate), "Writes through a follower's disk")
+        .with_write_defaults()
+        .required_body(&[(JSON, "Pairs")])
+        .errors(&[
+            LEADER_ERRORS,
+            WRITE_ERRORS,
+            KEY_ERRORS,
+            JSON_ERRORS,
+            &[NotFollower, ValueTooLarge],
+        ]),
     post("/v1/batch", WriteAnyKey, handler!(batch::batch), "Sets and deletes keys, all or none")
         .with_write_defaults()
         .required_body(&[(JSON, "Batch"), (NDJSON, "Operation")])
@@ -462,40 +472,20 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .responses(&[(200, JSON, "EtcdVersion")]),
     get("/health", Public, handler!(etcd::health), "`GET /readyz` with etcd's responses")
         .responses(&[(200, JSON, "EtcdHealth"), (503, JSON, "EtcdHealth")]),
-    // `POST /write` for legacy clients.
-    post(
-        "/escribir",
-        WriteAnyKey,
-        handler!(legacy::write),
-        "`POST /write` with the legacy API's responses",
-    )
-    .query(WRITE)
-    .required_body(&[(JSON, "Pairs")])
-    .responses(&[
-        (200, JSON, "LegacySuccess"),
-        (400, JSON, "LegacyError"),
-        (403, JSON, "LegacyError"),
-        (408, JSON, "LegacyError"),
-        (413, JSON, "LegacyError"),
-        (500, JSON, "LegacyError"),
-        (503, JSON, "LegacyError"),
-        (507, JSON, "LegacyError"),
-    ])
-    .traced(),
+    // For clients of the original program.
+    post("/escribir", WriteAnyKey, handler!(legacy::write), "`POST /write` in Spanish")
+        .with_legacy_defaults(),
+    post("/replicar", WriteAnyKey, handler!(legacy::replicate), "`POST /replicate` in Spanish")
+        .with_legacy_defaults(),
 ];
 
 async fn root(State(app): State<App>, head: Parts) -> Response {
     web_ui::serve_if_browser(&head.headers, &web_ui::member_origins(&app)).unwrap_or_else(|| {
         let is_unauthenticated =
             matches!(Access::from_extensions(&app, &head.extensions), Access::Anonymous);
-        let root = cluster::root((!is_unauthenticated).then_some(&app), &paths());
+        let root = cluster::root((!is_unauthenticated).then_some(&app));
         ([(header::VARY, "accept")], root).into_response()
     })
-}
-
-/// A function of its own, because the table names the handler.
-fn paths() -> Vec<&'static str> {
-    ENDPOINTS.iter().map(|endpoint| endpoint.path).collect()
 }
 
 async fn serve_openapi(State(app): State<App>) -> Response {
@@ -514,10 +504,6 @@ pub fn openapi_document() -> Json {
 /// All endpoints for metrics and traces, with those for messages between nodes.
 pub fn observed_endpoints() -> impl Iterator<Item = EndpointInfo> {
     let message = |route| EndpointInfo { method: "POST", route, is_traced: false };
-    let messages = Rpc::ALL
-        .into_iter()
-        .map(Rpc::path)
-        .chain([LEGACY_REPLICATE_PATH, PROPOSE_PATH])
-        .map(message);
+    let messages = Rpc::ALL.into_iter().map(Rpc::path).chain([PROPOSE_PATH]).map(message);
     ENDPOINTS.iter().map(|endpoint| endpoint.observed).chain(messages)
 }

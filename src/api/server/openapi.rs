@@ -13,6 +13,7 @@ use super::schemas;
 use crate::api::common::auth::access::Permission;
 use crate::api::common::json_schema::ref_to;
 use crate::api::common::params::{Param, ParamKind, TRACEPARENT};
+use crate::api::http::legacy;
 use crate::store::ErrorCode;
 
 const PROBLEM: RequestBodySpec = ("application/problem+json", "Problem");
@@ -159,7 +160,8 @@ fn responses(endpoint: &Endpoint) -> Json {
             contents.extend([content(&(*media, *schema))]);
         }
     }
-    for (status, codes) in errors(endpoint) {
+    let has_problem_documents = !legacy::PATHS.contains(&endpoint.path);
+    for (status, codes) in errors(endpoint).into_iter().filter(|_| has_problem_documents) {
         let (description, contents) = all.entry(status).or_default();
         description
             .extend(codes.iter().map(|code| format!("`{}`: {}", code.as_str(), code.title())));

@@ -29,9 +29,7 @@ use crate::api::common::auth::access::Permission::{Authenticated, Public};
 use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
-use crate::api::common::names::{
-    ERROR_CODE, ETCD_PREFIX, KV_PREFIX, LEGACY_REPLICATE_PATH, PROPOSE_PATH, TERM,
-};
+use crate::api::common::names::{ERROR_CODE, ETCD_PREFIX, KV_PREFIX, PROPOSE_PATH, TERM};
 use crate::api::common::on_drop::OnDrop;
 use crate::api::common::request_trace::RequestTrace;
 use crate::api::common::{body, forward, params};
@@ -121,14 +119,11 @@ fn router(app: App) -> Router {
         router = router.route(rpc.path(), post(route(rpc.path(), (Public, None), receive)));
     }
     let unknown = (Authenticated, Some(Class::Regular));
-    let replicate =
-        route(LEGACY_REPLICATE_PATH, (Authenticated, None), handler!(legacy::replicate));
     let propose = |State(app), request: Request| {
         let rules = (Public, Some(admit::forwarded_class(&request)));
         serve(app, PROPOSE_PATH, rules, handler!(proposals::receive), request).boxed()
     };
     router
-        .route(LEGACY_REPLICATE_PATH, post(replicate))
         .route(PROPOSE_PATH, post(propose))
         .method_not_allowed_fallback(route("", unknown, handler!(method_not_allowed)))
         .fallback(route("", unknown, handler!(no_such_route)))
@@ -149,6 +144,8 @@ pub(super) fn overloaded_response(request: &Request, exhausted: Exhausted) -> Re
     let is_etcd = request.uri().path().starts_with(ETCD_PREFIX);
     if is_etcd {
         etcd::to_etcd_error(response, etcd::Encoding::from_headers(request.headers()))
+    } else if legacy::PATHS.contains(&request.uri().path()) {
+        legacy::to_legacy_error(response)
     } else {
         response
     }
@@ -161,7 +158,7 @@ pub(super) fn is_peer_message(request: &Request) -> bool {
 }
 
 async fn no_such_route(uri: Uri) -> ApiError {
-    let detail = format!("there is no route {}; GET / lists all routes", uri.path());
+    let detail = format!("there is no route {}; GET /openapi.json lists all routes", uri.path());
     ApiError::new(ErrorCode::NoSuchRoute, detail)
 }
 
@@ -188,6 +185,7 @@ async fn serve(
     let is_etcd = request.uri().path().starts_with(ETCD_PREFIX);
     let etcd_rules = if is_etcd { etcd::method_rules(request.uri()) } else { None };
     let (permission, class) = etcd_rules.map_or((permission, class), |it| (it.0, Some(it.1)));
+    let is_legacy = legacy::PATHS.contains(&request.uri().path());
     let method = request.method().clone();
     let encoding = etcd::Encoding::from_headers(request.headers());
     let started = Instant::now();
@@ -231,6 +229,8 @@ async fn serve(
     }
     if is_etcd {
         response = etcd::to_etcd_error(response, encoding);
+    } else if is_legacy {
+        response = legacy::to_legacy_error(response);
     }
     abandoned.disarm();
     drop(in_flight);
@@ -279,7 +279,7 @@ fn panic_error() -> ApiError {
 /// member's id and the term.
 fn omits_node_headers(route: &str, response: &Response) -> bool {
     response.status().is_success()
-        && ([Rpc::Replicate.path(), PROPOSE_PATH].contains(&route)
+        && ([Rpc::Append.path(), PROPOSE_PATH].contains(&route)
             || params::is_grpc(response.headers()))
 }
 

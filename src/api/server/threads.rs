@@ -135,8 +135,7 @@ mod tests {
 
     #[test]
     fn only_rpc_prefixes_count_as_peer_messages_th1() {
-        for head in ["", "PO", "POST /repl", "POST /replicate HTTP/1.1", "POST /vote HTTP/1.1\r\n"]
-        {
+        for head in ["", "PO", "POST /app", "POST /append HTTP/1.1", "POST /vote HTTP/1.1\r\n"] {
             assert!(may_be_peer_message(head.as_bytes()), "{head}");
         }
         for head in ["PUT /v1/kv/a", "GET /heartbeat HTTP/1.1", "POST /v1/batch", "POST /write"] {

@@ -59,24 +59,23 @@ impl Raft {
         transcript.log(&Event::Confirmations { index: position.index, count, required });
     }
 
-    /// Waits until `wanted` voters have the entry on disk, at most until `deadline`. True if they
-    /// have.
+    /// Waits until `wanted` voters and `member` have the entry on disk, at most until `deadline`.
+    /// True if they have.
     pub async fn wait_for_acks(
         &self,
         committed: &CommittedProposal,
         wanted: usize,
+        member: Option<RaftId>,
         deadline: Instant,
     ) -> bool {
-        if wanted == 0 {
-            return true;
-        }
+        let has = |node| self.inner.followers.durable_at(node, committed.position).is_some();
         let mut changes = self.inner.followers.subscribe_to_acks();
         loop {
             changes.mark_unchanged();
             let term = self.status().term;
             let (acks, _) = self.voter_acks(committed);
             let durable = acks.iter().filter(|ack| ack.latency.is_some()).count();
-            if durable >= wanted {
+            if durable >= wanted && member.is_none_or(has) {
                 return true;
             }
             // A deposed leader receives no more acknowledgements.

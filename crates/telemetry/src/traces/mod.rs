@@ -189,8 +189,7 @@ mod tests {
     #[test]
     fn a_span_is_recorded_with_its_parent_when_it_is_dropped_r3() {
         let (traces, collector) = collecting_traces(Sampler::default());
-        let message =
-            traces.child_span(Some(incoming(true)), "POST /replicate", Kind::Server, None);
+        let message = traces.child_span(Some(incoming(true)), "POST /append", Kind::Server, None);
         let at = Duration::from_millis;
         let batch = traces.child_span(message.context(), "wal.fsync", Kind::Internal, Some(at(2)));
         batch.set_attribute("bitacora.raft.first_index", 7);
@@ -207,8 +206,7 @@ mod tests {
     #[test]
     fn an_unsampled_request_has_no_span_r1() {
         let (traces, collector) = collecting_traces(Sampler::default());
-        let message =
-            traces.child_span(Some(incoming(false)), "POST /replicate", Kind::Server, None);
+        let message = traces.child_span(Some(incoming(false)), "POST /append", Kind::Server, None);
         assert_eq!(message.context(), None);
         drop(traces.child_span(message.context(), "wal.fsync", Kind::Internal, None));
         drop(message);

@@ -28,6 +28,9 @@ pub(crate) struct Write {
     pub traceparent: Option<String>,
     #[prost(oneof = "RequiredAcks", tags = "4, 5, 6")]
     pub acks: Option<RequiredAcks>,
+    /// The raft id of a member that must have the write on disk.
+    #[prost(uint64, optional, tag = "7")]
+    pub durable_on: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Oneof)]

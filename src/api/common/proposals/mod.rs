@@ -39,7 +39,8 @@ pub(super) async fn send(
     options: &WriteOptions,
 ) -> Result<Receipt, SendError> {
     let (command, capture) = tag_if_scanning(app, command);
-    let is_batched = options.acks.is_none() && has_small_result(&command);
+    let is_batched =
+        options.acks.is_none() && options.durable_on.is_none() && has_small_result(&command);
     let write = encode_write(app, [command], options);
     let result = exchange(app, leader, (write, is_batched), options).await?;
     let receipt = result.into_receipt(options.trace.map(|it| it.trace)).ok_or_else(invalid)??;
@@ -105,7 +106,8 @@ fn encode_write(
 ) -> Write {
     let encode = |it| encode_proposal(&app.store.build_proposal(options.principal.clone(), it));
     let proposals = commands.into_iter().map(encode).collect();
-    Write { proposals, acks: options.acks.map(Into::into), ..Write::default() }
+    let durable_on = options.durable_on.map(bitacora_types::RaftId::get);
+    Write { proposals, acks: options.acks.map(Into::into), durable_on, ..Write::default() }
 }
 
 /// Sends a write, together with others if `is_batched`, and waits for its result.

@@ -126,9 +126,22 @@ impl MemberRole {
     }
 }
 
-/// `GET /`: this node's role, and links to the other routes. `None`: a client without a token gets
+/// What a new user tries first. The last one lists all routes.
+const ROOT_LINKS: [&str; 9] = [
+    "/write",
+    "/replicate",
+    "/heartbeat",
+    "/metrics",
+    "/v1/kv",
+    "/v1/log",
+    "/v1/cluster",
+    "/v1/cluster/doctor",
+    "/openapi.json",
+];
+
+/// `GET /`: this node's role, and links to the main routes. `None`: a client without a token gets
 /// only the links.
-pub(crate) fn root(app: Option<&App>, paths: &[&'static str]) -> axum::Json<Root> {
+pub(crate) fn root(app: Option<&App>) -> axum::Json<Root> {
     let node = app.map(|app| {
         let status = app.store.status();
         RootNode {
@@ -138,20 +151,8 @@ pub(crate) fn root(app: Option<&App>, paths: &[&'static str]) -> axum::Json<Root
             leader: leader(app, &status),
         }
     });
-    axum::Json(Root { name: "bitacora", node, links: links(paths) })
-}
-
-/// The other paths by their last part before a parameter, those without parameters first.
-fn links(paths: &[&'static str]) -> Map<String, Json> {
-    let paths = paths.iter().copied().filter(|path| *path != "/");
-    let (with, without): (Vec<_>, Vec<_>) = paths.partition(|path| path.contains('{'));
-    let mut links = Map::new();
-    for path in without.into_iter().chain(with) {
-        let before = path.split("/{").next().unwrap_or(path);
-        let name = before.rsplit('/').next().unwrap_or(before);
-        links.entry(name).or_insert_with(|| path.into());
-    }
-    links
+    let link = |path: &str| (path.rsplit('/').next().unwrap_or(path).to_owned(), path.into());
+    axum::Json(Root { name: "bitacora", node, links: Map::from_iter(ROOT_LINKS.map(link)) })
 }
 
 fn leader(app: &App, status: &Status) -> Option<NodeName> {

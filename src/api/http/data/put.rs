@@ -1,4 +1,4 @@
-//! Writes of keys: `POST /write`, and `PUT` and `DELETE` of a single key.
+//! Writes of keys: `POST /write` and `/replicate`, and `PUT` and `DELETE` of a single key.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_state::command::Command;
 use bitacora_telemetry::metrics::WriteOp;
-use bitacora_types::{Key, ValidationError, Value};
+use bitacora_types::{Key, RaftId, ValidationError, Value};
 use bytes::Bytes;
 use serde::de::MapAccess;
 use serde::{Deserialize, Deserializer};
@@ -26,18 +26,31 @@ use crate::api::common::params::{self, Param, Params};
 use crate::api::common::request_trace::trace_context;
 use crate::api::common::write::{start_outcome_recorder, submit};
 use crate::api::common::{body, receipt};
-use crate::store::{Acks, ErrorCode, Receipt, WriteOptions};
+use crate::store::{Acks, ErrorCode, Receipt, Role, WriteOptions, WriteOutcome};
 
 /// `POST /write`: each field of a JSON object becomes a key, all in one log entry.
 pub(crate) fn put_json_fields(
     State(app): State<App>,
     request: Request,
 ) -> impl Future<Output = Response> {
+    write_fields(app, WriteEndpoint::default(), request)
+}
+
+/// `POST /replicate`: `POST /write` on a follower, which must have the write on its own disk.
+pub(crate) async fn replicate(
+    State(app): State<App>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let kind = WriteEndpoint::on_follower(&app)?;
+    Ok(write_fields(app, kind, request).await)
+}
+
+fn write_fields(app: App, kind: WriteEndpoint, request: Request) -> impl Future<Output = Response> {
     let build = |head: &Parts, body: Bytes, _: &mut Params| {
         params::refuse_precondition(&head.headers)?;
         parse_pairs(&body).map(Command::put_all)
     };
-    handle_write(app, WriteEndpoint::default(), request, build)
+    handle_write(app, kind, request, build)
 }
 
 /// `PUT /v1/kv/{key}`.
@@ -101,15 +114,37 @@ pub(crate) struct WriteEndpoint {
     pub op: WriteOp,
     /// The parameters that the endpoint takes.
     pub query: &'static [Param],
-    /// Replaces `acks=`. Only `POST /escribir` uses this field and the next one.
+    /// Replaces `acks=`.
     pub acks: Option<Acks>,
     /// Replaces `forward=`.
     pub may_forward: Option<bool>,
+    /// See [`WriteOptions::durable_on`].
+    pub durable_on: Option<RaftId>,
+}
+
+impl WriteEndpoint {
+    /// A write that must reach the disk of this node. The leader refuses it.
+    pub(crate) fn on_follower(app: &App) -> Result<Self, ApiError> {
+        if app.store.status().role == Role::Leader {
+            let detail =
+                "this node is the leader; send the request to a follower, or use POST /write";
+            return Err(ApiError::new(ErrorCode::NotFollower, detail)
+                .with_outcome(WriteOutcome::NotApplied));
+        }
+        let durable_on = Some(app.store.identity().node);
+        Ok(Self { may_forward: Some(true), durable_on, ..Self::default() })
+    }
 }
 
 impl Default for WriteEndpoint {
     fn default() -> Self {
-        Self { op: WriteOp::Write, query: params::WRITE, acks: None, may_forward: None }
+        Self {
+            op: WriteOp::Write,
+            query: params::WRITE,
+            acks: None,
+            may_forward: None,
+            durable_on: None,
+        }
     }
 }
 
@@ -142,7 +177,8 @@ async fn write_inner(
     let command = build(head, body.clone(), &mut params)?;
     params.refuse_unknown(kind.query)?;
     let command = command.with_write_id(params::idempotency_key(&head.headers)?);
-    let options = WriteOptions { acks, ..write_options(app, head, deadline) };
+    let options =
+        WriteOptions { acks, durable_on: kind.durable_on, ..write_options(app, head, deadline) };
     submit(app, (&command, body.len()), &options, (!may_forward).then_some(&head.uri)).await
 }
 
@@ -152,18 +188,14 @@ pub(crate) fn write_options(app: &App, head: &Parts, deadline: Instant) -> Write
         budget: request_budget(&head.extensions),
         principal: Access::from_extensions(app, &head.extensions).principal(),
         acks: None,
+        durable_on: None,
         trace: trace_context(head),
         deadline,
     }
 }
 
-/// Parses the fields of a JSON object: a string becomes its text, any other value compact JSON.
+/// Parses the fields of a JSON object.
 pub(crate) fn parse_pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
-    let not_json = |error: serde_json::Error| {
-        let detail =
-            format!("the body is not JSON ({error}); send an object like {{\"key\":\"value\"}}");
-        ApiError::new(ErrorCode::BadJson, detail)
-    };
     let (fields, omitted) = match serde_json::from_slice(body) {
         Ok(OrderedJsonObject(fields, omitted)) => (fields, omitted),
         Err(error) if error.is_data() => {
@@ -171,7 +203,7 @@ pub(crate) fn parse_pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
                           {\"key\":\"value\"}, in which each field becomes a key";
             return Err(ApiError::new(ErrorCode::NotAnObject, detail));
         }
-        Err(error) => return Err(not_json(error)),
+        Err(error) => return Err(bad_json(&error)),
     };
     if fields.is_empty() {
         let detail =
@@ -179,13 +211,24 @@ pub(crate) fn parse_pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
         return Err(ApiError::new(ErrorCode::NotAnObject, detail));
     }
     parse::check_change_count(fields.len() + omitted, "an object", "fields")?;
-    let pair = |(name, value): (String, &RawValue)| {
-        // Checks numbers and nesting, which a raw value does not.
-        serde_json::from_str::<parse::ValidJson>(value.get()).map_err(not_json)?;
-        let text = json_to_text(value).map_err(not_json)?;
-        Ok((Key::new(name)?, Value::new(text.as_bytes())?))
-    };
+    let pair =
+        |(name, value): (String, &RawValue)| Ok((Key::new(name)?, parse_field_value(value)?));
     fields.into_iter().map(pair).collect()
+}
+
+/// A string becomes its text. Any other value becomes compact JSON, and has that content type.
+pub(crate) fn parse_field_value(json: &RawValue) -> Result<Value, ApiError> {
+    // Checks numbers and nesting, which a raw value does not.
+    let valid = serde_json::from_str::<parse::ValidJson>(json.get());
+    let text = valid.and_then(|_| json_to_text(json)).map_err(|error| bad_json(&error))?;
+    let content_type = if json.get().starts_with('"') { "" } else { "application/json" };
+    Ok(Value::with_content_type(text.as_bytes(), content_type)?)
+}
+
+pub(crate) fn bad_json(error: &serde_json::Error) -> ApiError {
+    let detail =
+        format!("the body is not JSON ({error}); send an object like {{\"key\":\"value\"}}");
+    ApiError::new(ErrorCode::BadJson, detail)
 }
 
 /// A JSON object: its fields in their order, with their values as the client wrote them. If a name

@@ -324,7 +324,8 @@ impl LineGroup<'_> {
         };
         let lines: Vec<_> = self.numbered_lines().map(|(at, line)| (at, accept(line))).collect();
         let budget = self.budget.clone();
-        let options = WriteOptions { budget, principal, acks: None, trace: None, deadline };
+        let options =
+            WriteOptions { budget, principal, acks: None, durable_on: None, trace: None, deadline };
         let routing = Routing::new(deadline, self.budget, self.lines.len());
         let mut outcomes = if commands.is_empty() {
             Vec::new().into_iter()

@@ -39,7 +39,7 @@ impl DiskIntegrity {
             Self::Intact => true,
             Self::Lost(_) => false,
             Self::Unconfirmed(reports) => {
-                matches!(rpc, Rpc::Replicate | Rpc::Heartbeat | Rpc::Snapshot)
+                matches!(rpc, Rpc::Append | Rpc::Heartbeat | Rpc::Snapshot)
                     && reports.contains_key(&from)
             }
         }

@@ -158,7 +158,7 @@ impl PeerClient {
         let inflight = self.metrics.inflight.increment_scoped();
         let timeout =
             self.shared.append_timeout + bitacora_peer::extra_timeout_for_size(body.len() as u64);
-        let reply = self.call_traced(&span, Rpc::Replicate, &body, timeout).await;
+        let reply = self.call_traced(&span, Rpc::Append, &body, timeout).await;
         drop(inflight);
         let now = self.now();
         if !matches!(reply, Err(PeerError::Unreachable(_))) {
