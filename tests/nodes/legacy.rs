@@ -419,3 +419,31 @@ fn the_help_of_serve_names_the_variables() {
         assert!(help.contains(name), "{name}");
     }
 }
+
+#[test]
+fn the_journal_shows_what_was_sent() {
+    let mut cluster = legacy_cluster(&[]);
+    start_in_order([0, 1, 2], &mut cluster);
+    let follower = &cluster.nodes[cluster.followers()[0]];
+    let typed = r#"{"z":30,"a":"30","m":true,"n":null,"o":{"y":1.10,"x":[]}}"#;
+    let fields: Vec<_> = (0..300).rev().map(|it| format!(r#""k{it}":0"#)).collect();
+    let long = format!("{{{}}}", fields.join(","));
+    let json = |body| put("/v1/kv/j", body).header("Content-Type", "application/json");
+    let writes = [
+        (post("/replicar", typed), typed),
+        (post("/replicar", long.clone()), &long),
+        (post("/replicar", "[1, 2]"), r#"{"datos":[1,2]}"#),
+        (post("/replicar", "{}"), r#"{"datos":{}}"#),
+        (json("[1,\n2]\n"), r#"{"j":[1, 2]}"#),
+        (json("1}}\n{"), r#"{"j":"1}}\n{"}"#),
+        (delete("/v1/kv/n"), r#"{},"deleted":["n"]"#),
+        (put("/v1/kv/last", "30"), r#"{"last":"30"}"#),
+    ];
+    for (request, _) in &writes {
+        follower.send(request).expect_status(200);
+    }
+    assert_eq!(journal_up_to(&cluster, "registro_node_1.log", "last").len(), writes.len());
+    for (line, (_, data)) in journal(&cluster, "registro_node_1.log").lines().zip(writes) {
+        assert!(line.ends_with(&format!(r#""data":{data}}}"#)), "{line}");
+    }
+}

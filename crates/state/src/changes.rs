@@ -27,8 +27,9 @@ use crate::command::txn::KeyRange;
 /// its own changes.
 const CHANGE_OVERHEAD_BYTES: u64 = 192;
 
-/// More changes of one entry are sorted by key, which finds the duplicates among them.
-const UNSORTED_MAX: usize = 256;
+/// More changes of one entry are sorted by key, which finds the duplicates among them. An object
+/// for `POST /write` has no more fields, so the journal can show them in their order.
+const UNSORTED_MAX: usize = 4096;
 /// A search in the index takes about as long as this many steps.
 const STEPS_PER_SEEK: usize = if cfg!(test) { 2 } else { 16 };
 

@@ -8,16 +8,20 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bitacora_os::clock::rfc3339;
 use bitacora_state::KeyChange;
-use bitacora_types::Index;
-use serde::{Deserialize, Serialize};
+use bitacora_types::{Index, KeyEntry, Value};
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::value::{RawValue, to_raw_value};
 
-/// What one entry has changed. `None` is a key that it has deleted.
-#[derive(Serialize)]
+/// What one entry has changed.
+#[derive(Default, Serialize)]
 struct WriteLine<'a> {
     index: u64,
     time: String,
-    data: BTreeMap<&'a str, Option<&'a str>>,
-    /// The pairs whose key or value is not UTF-8.
+    #[serde(serialize_with = "serialize_in_order")]
+    data: Vec<(&'a str, Box<RawValue>)>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    deleted: Vec<&'a str>,
+    /// The pairs whose key or value is not UTF-8. `None` is a deleted key.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     data_base64: BTreeMap<String, Option<String>>,
 }
@@ -41,22 +45,41 @@ pub(super) fn encode_writes(changes: &[KeyChange]) -> io::Result<Vec<u8>> {
     for entry_changes in changes.chunk_by(|one, next| one.index == next.index) {
         let Some(first) = entry_changes.first() else { continue };
         let (index, time) = (first.index.get(), rfc3339(first.wall_unix_ms));
-        let mut line =
-            WriteLine { index, time, data: BTreeMap::new(), data_base64: BTreeMap::new() };
+        let mut line = WriteLine { index, time, ..WriteLine::default() };
         for KeyChange { key, after, .. } in entry_changes {
-            let (key, value) = (key.as_bytes(), after.as_ref().map(|it| it.value().as_bytes()));
-            if let (Ok(key), Ok(value)) =
-                (str::from_utf8(key), value.map(str::from_utf8).transpose())
-            {
-                line.data.insert(key, value);
-            } else {
-                line.data_base64.insert(BASE64.encode(key), value.map(|it| BASE64.encode(it)));
+            let (key, value) = (key.as_bytes(), after.as_ref().map(KeyEntry::value));
+            match (str::from_utf8(key), value.map(to_json)) {
+                (Ok(key), None) => line.deleted.push(key),
+                (Ok(key), Some(Some(json))) => line.data.push((key, json)),
+                _ => {
+                    let value = value.map(|it| BASE64.encode(it.as_bytes()));
+                    line.data_base64.insert(BASE64.encode(key), value);
+                }
             }
         }
         serde_json::to_writer(&mut text, &line)?;
         text.push(b'\n');
     }
     Ok(text)
+}
+
+/// A value as JSON if that is its content type, otherwise as a string. `None` if it is not UTF-8.
+fn to_json(value: &Value) -> Option<Box<RawValue>> {
+    let text = str::from_utf8(value.as_bytes()).ok()?;
+    // The content type of a `PUT` is only what the client claims.
+    if value.content_type() == "application/json"
+        && let Ok(json) = serde_json::from_str::<&RawValue>(text)
+    {
+        return RawValue::from_string(json.get().replace(['\n', '\r'], " ")).ok();
+    }
+    to_raw_value(text).ok()
+}
+
+fn serialize_in_order<S: Serializer>(
+    pairs: &[(&str, Box<RawValue>)],
+    out: S,
+) -> Result<S::Ok, S::Error> {
+    out.collect_map(pairs.iter().map(|(key, value)| (key, value)))
 }
 
 /// The line for entries that the history no longer has.
