@@ -401,10 +401,10 @@ impl Node {
         bootstrapper: &Bootstrapper,
         transport: Arc<dyn Transport>,
     ) -> Result<(Consensus, Box<dyn bitacora_wal::Driver>), NodeError> {
-        bootstrapper.report_progress("starting: reading the log");
+        bootstrapper.report_step("starting: reading the log");
         let spans = ReplicationSpans::new(self.traces.clone());
         let (log, driver) = self.open_log(identity, spans.clone()).await?;
-        bootstrapper.report_progress("starting: reading the newest snapshot and applying the log");
+        bootstrapper.report_step("starting: reading the newest snapshot and applying the log");
         Ok((self.start_consensus(identity.clone(), log, transport, spans).await?, driver))
     }
 

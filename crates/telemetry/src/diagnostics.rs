@@ -10,26 +10,24 @@
 //! - G3 Dropping the guard waits until all lines are written, but at most for [`FLUSH_TIMEOUT`].
 
 use std::backtrace::{Backtrace, BacktraceStatus};
-use std::fmt;
 use std::io::{self, IsTerminal, Write};
 use std::panic::PanicHookInfo;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bitacora_config::{LogFormat, LogLanguage, TelemetryConfig};
-use bitacora_os::clock::{Clock, SystemClock, rfc3339};
 use bitacora_os::panic;
 use bitacora_types::NodeName;
 use tracing::{Level, Metadata};
 use tracing_subscriber::filter::{FilterExt, Targets, filter_fn};
 use tracing_subscriber::fmt::MakeWriter;
-use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::{Layer, Registry};
 
 use super::handles::Metrics;
 use super::metrics::EventLevel;
 use super::recorder::{Counter, Labeled};
+use super::spanish::SpanishFormat;
 use super::traces::{RequestLayer, current_trace};
 
 /// Estimated size of what is added to an event.
@@ -124,18 +122,10 @@ fn fmt_layer(
     Ok(if is_json {
         printed.json().flatten_event(true).with_filter(filter).boxed()
     } else if config.language == LogLanguage::Spanish {
-        // Short lines, for three terminals side by side.
-        let time: fn(&mut Writer<'_>) -> fmt::Result = time_of_day;
-        printed.with_ansi(false).with_target(false).with_timer(time).with_filter(filter).boxed()
+        printed.with_ansi(false).event_format(SpanishFormat).with_filter(filter).boxed()
     } else {
         printed.with_ansi(false).with_filter(filter).boxed()
     })
-}
-
-/// Writes the time like `23:59:59.123Z`.
-fn time_of_day(out: &mut Writer<'_>) -> fmt::Result {
-    let now = rfc3339(SystemClock::new().wall_unix_ms());
-    out.write_str(now.split_once('T').map_or(&now, |(_, time)| time))
 }
 
 /// When dropped, waits until the last lines are written (G3).

@@ -13,6 +13,7 @@ mod labels;
 pub mod metrics;
 mod peers;
 mod recorder;
+mod spanish;
 pub mod traces;
 pub mod vitals;
 

@@ -254,7 +254,7 @@ impl Cluster {
             is_changed
         });
         if is_changed && self.inner.raft.active_leader(&self.inner.raft.status()).is_none() {
-            tracing::info!(event = "waiting", "waiting for a leader: {what}");
+            tracing::info!(event = "waiting_for_leader", "waiting for a leader: {what}");
         }
     }
 

@@ -23,7 +23,7 @@ pub(super) fn describe_command(command: Option<&Command>, language: LogLanguage)
             }
         },
         Some(_) => ("internal command", "operación interna", Vec::new()),
-        None => ("new term or new members", "nuevo término o nuevos miembros", Vec::new()),
+        None => ("new term", "nuevo término", Vec::new()),
     };
     let verb = if language == LogLanguage::Spanish { spanish } else { english };
     let named: Vec<_> = keys.iter().take(KEYS_MAX).map(|key| quoted(key)).collect();

@@ -92,6 +92,7 @@ pub enum Event<'a> {
         index: Index,
         leader: Option<&'a NodeName>,
         proposal: Option<&'a Bytes>,
+        is_membership: bool,
     },
     Summary(EventTotals),
     HeartbeatsSent {
@@ -240,9 +241,9 @@ impl Event<'_> {
                 format!("cannot replicate to {peer}: {error}"),
             Self::Confirmations { index, count, required } =>
                 format!("entry {index} is committed: {count} followers have it, {required} must"),
-            Self::Replicated { index, leader: from, proposal } => format!(
+            Self::Replicated { index, leader: from, proposal, is_membership } => format!(
                 "entry {index} replicated from {}: {}", from.map_or("the leader", NodeName::as_str),
-                entry(proposal, English)),
+                entry(proposal, is_membership, English)),
             Self::Summary(totals) => format!("in the last second: {}", totals.list([
                 "writes received", "committed", "failed", "responses of followers",
                 "replication errors", "entries replicated"])),
@@ -301,9 +302,9 @@ impl Event<'_> {
                 format!("Error al replicar a {}: {}", peer.url, in_spanish(error)),
             Self::Confirmations { index, count, required } => format!(
                 "Confirmaciones de la entrada {index}: {count} (mínimo requerido: {required})"),
-            Self::Replicated { index, leader: from, proposal } => format!(
+            Self::Replicated { index, leader: from, proposal, is_membership } => format!(
                 "Entrada {index} replicada desde {}: {}", from.map_or("el líder", NodeName::as_str),
-                entry(proposal, Spanish)),
+                entry(proposal, is_membership, Spanish)),
             Self::Summary(totals) => format!("Resumen del último segundo: {}", totals.list([
                 "escrituras recibidas", "confirmadas", "fallidas", "respuestas de seguidores",
                 "errores al replicar", "entradas replicadas"])),
@@ -352,7 +353,10 @@ impl EventTotals {
     }
 }
 
-fn entry(proposal: Option<&Bytes>, language: LogLanguage) -> String {
+fn entry(proposal: Option<&Bytes>, is_membership: bool, language: LogLanguage) -> String {
+    if is_membership {
+        return if language == Spanish { "lista de miembros" } else { "membership" }.to_owned();
+    }
     match proposal.map(|bytes| decode_proposal(bytes)).transpose() {
         Ok(proposal) => describe_command(proposal.as_ref().map(|it| &it.command), language),
         Err(error) => error.to_string(),

@@ -129,6 +129,8 @@ pub(super) struct DiscoveryRound {
     pub(super) absent: Vec<String>,
     /// Those of them that have not responded at all.
     pub(super) silent: Vec<NodeUrl>,
+    /// Those of them that do not find this bootstrap node, or have not looked for it yet.
+    pub(super) misdirected: Vec<NodeUrl>,
     /// Whether DNS may be why they are missing.
     pub(super) uses_dns: bool,
     /// Nodes that respond but cannot take part, each with the reason and what to change.
@@ -196,6 +198,7 @@ impl DiscoveryRound {
                     BootstrapMode::Follow(url) => format!("its URL_LIDER, {url}"),
                     _ => format!("the URL of {} in its peers", me.name),
                 };
+                self.misdirected.push(url.clone());
                 return self.absent.push(format!("{url} ({name} does not find this node at {at})"));
             }
         }

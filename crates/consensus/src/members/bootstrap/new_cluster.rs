@@ -88,6 +88,9 @@ pub(crate) struct Invitation {
     pub(crate) join_as: JoinAs,
 }
 
+/// A node that has just started needs a moment to find its bootstrap node.
+const LOOKUP_GRACE: Duration = Duration::from_secs(3);
+
 /// A node without an identity, until it gets one.
 pub struct Bootstrapper {
     pub(crate) config: NodeConfig,
@@ -300,10 +303,13 @@ impl Bootstrapper {
                 Ok(_) if round.own_urls.len() == others.len() => {
                     return Err(self.self_reference_error(&round.own_urls));
                 }
-                Ok(_) => self.report_progress(&match round.blockers(&self.me.mode) {
-                    Some(blockers) => format!("{waiting}: {blockers}"),
-                    None => waiting.clone(),
-                }),
+                Ok(_) => match round.blockers(&self.me.mode) {
+                    Some(blockers) => self.report_round(&round, &format!("{waiting}: {blockers}")),
+                    None if self.set_progress(&waiting) => {
+                        tracing::info!(event = "waiting", absent = names.join(", "), "{waiting}")
+                    }
+                    None => {}
+                },
                 Err(conflict) => self.report_progress(&conflict),
             }
             tokio::time::sleep(RETRY_DELAY).await;
@@ -362,6 +368,7 @@ impl Bootstrapper {
         others: &[ExpectedPeer],
         optional_peers: &[NodeUrl],
     ) -> Result<DiscoveryResult, BootstrapError> {
+        let mut misdirected_since = None;
         loop {
             let round = self.run_discovery_round(others, optional_peers).await;
             match round.existing_cluster() {
@@ -383,23 +390,44 @@ impl Bootstrapper {
                     None => Ok(DiscoveryResult::AllReady(round.ready)),
                 };
             };
-            self.report_progress(&format!(
-                "a new cluster starts when all its members are present: {blockers}"
-            ));
+            let now = self.os.clock.monotonic();
+            misdirected_since =
+                misdirected_since.or(Some(now)).filter(|_| !round.misdirected.is_empty());
+            if misdirected_since.is_none_or(|since| now >= since + LOOKUP_GRACE) {
+                let what =
+                    format!("a new cluster starts when all its members are present: {blockers}");
+                self.report_round(&round, &what);
+            }
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Reports what this node does or waits for.
-    pub fn report_progress(&self, what: &str) {
-        let is_changed = self.progress_text.send_if_modified(|said| {
-            let is_changed = said != what;
-            what.clone_into(said);
-            is_changed
-        });
-        if is_changed {
-            tracing::info!(event = "waiting", "{what}");
+    /// Reports a step of the start.
+    pub fn report_step(&self, what: &str) {
+        self.set_progress(what);
+        tracing::info!(event = "starting", "{what}");
+    }
+
+    /// Reports what this node waits for.
+    pub(crate) fn report_progress(&self, what: &str) {
+        self.report_round(&DiscoveryRound::default(), what);
+    }
+
+    /// The fields name the nodes that this one waits for, unless it has another reason too.
+    fn report_round(&self, round: &DiscoveryRound, what: &str) {
+        let list = |urls: &[NodeUrl]| {
+            let urls: Vec<_> = urls.iter().map(NodeUrl::as_str).collect();
+            (!urls.is_empty() && round.misconfigured.is_empty()).then(|| urls.join(", "))
+        };
+        if self.set_progress(what) {
+            let (absent, misdirected) = (list(&round.silent), list(&round.misdirected));
+            tracing::info!(event = "waiting", absent, misdirected, "{what}");
         }
+    }
+
+    /// Returns whether the text is new.
+    fn set_progress(&self, what: &str) -> bool {
+        self.progress_text.send_if_modified(|said| std::mem::replace(said, what.to_owned()) != what)
     }
 
     async fn handle_request(&self, request: &Bytes) -> Result<ControlResponse, Refusal> {

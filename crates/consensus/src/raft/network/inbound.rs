@@ -199,7 +199,13 @@ impl Raft {
                 EntryPayload::Blank | EntryPayload::Membership(_) => None,
             };
             let index = Index::new(entry.log_id.index);
-            self.inner.context.transcript.log(&Event::Replicated { index, leader, proposal });
+            let is_membership = matches!(entry.payload, EntryPayload::Membership(_));
+            self.inner.context.transcript.log(&Event::Replicated {
+                index,
+                leader,
+                proposal,
+                is_membership,
+            });
         }
     }
 
