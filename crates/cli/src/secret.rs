@@ -134,7 +134,7 @@ fn create_if_missing(file: &Path) -> Result<String, CliError> {
         return Ok(format!("{name} already contains a secret; keeping it"));
     }
     write(file, &new_key()?)?;
-    Ok(format!("{name} has a new secret. Copy the same file to all nodes"))
+    Ok(format!("{name} has a new secret for all nodes of one cluster"))
 }
 
 /// Replaces the file. Only this user can read the new one.

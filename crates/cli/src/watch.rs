@@ -96,10 +96,12 @@ fn format_history(history: &History) -> String {
     let line = |change: &KeyChange| format_change(change.index, Some(change.time_ms), change);
     let mut lines: Vec<_> = history.changes.iter().map(line).collect();
     if lines.is_empty() {
-        lines.push(format!(
-            "no changes since index {}; older ones are not retained",
-            history.complete_from
-        ));
+        lines.push(match history.complete_from {
+            0 => "this key has never changed".to_owned(),
+            from => format!("no changes since index {from}; older ones are not retained"),
+        });
+        let from = history.complete_from;
+        lines.push(format!("for a prefix, run `bitacora watch --prefix PREFIX --from {from}`"));
     }
     lines.join("\n")
 }

@@ -29,7 +29,7 @@ use super::recovery::rejoin::is_superseded_by_rejoin;
 use crate::control::{
     ControlRequest, ControlResponse, MembershipStatus, ReportedAddress, send_control_request,
 };
-use crate::raft::{ChangeMembers, MemberAddress};
+use crate::raft::{ChangeMembers, MemberAddress, MemberNode, position};
 use crate::status::{Role, Status};
 
 /// Timeout for finding out which node is at an address. The member that asked is waiting.
@@ -437,7 +437,18 @@ impl Cluster {
         }
         let Ok(_guard) = self.inner.change_lock.try_lock() else { return };
         let members = self.inner.raft.effective_membership();
-        let reported: Vec<_> = changed.values().cloned().collect();
+        // openraft refuses an earlier change, and logs that as an error.
+        let committed = self.inner.raft.committed().filter(|it| it.term == status.term);
+        if members.log_id().map(position) > committed {
+            return;
+        }
+        // A member that reports its client URL for the first time has not moved.
+        let is_first = |(id, after): &(&u64, &MemberNode)| {
+            let before = members.membership().get_node(id);
+            before.is_some_and(|it| it.url == after.url && it.client_url.is_none())
+        };
+        let reported: Vec<_> =
+            changed.iter().filter(|it| !is_first(it)).map(|it| it.1.clone()).collect();
         let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
         match self.propose_change(ChangeMembers::SetNodes(changed), &members, deadline).await {
             Ok(_) => {

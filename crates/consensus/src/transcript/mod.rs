@@ -71,6 +71,15 @@ impl Transcript {
             (LogLanguage::Spanish, _) => tracing::info!("{}", event.spanish()),
             (_, Level::WARN) => tracing::warn!(event = name, peer, term, "{}", event.english()),
             (_, Level::INFO) => tracing::info!(event = name, peer, term, "{}", event.english()),
+            // A target of its own, so that a log filter can show the writes without these lines.
+            _ if matches!(
+                event,
+                Event::HeartbeatsSent { .. } | Event::HeartbeatsReceived { .. }
+            ) =>
+            {
+                let text = event.english();
+                tracing::debug!(target: "bitacora_consensus::heartbeats", event = name, "{text}");
+            }
             _ => tracing::debug!(event = name, peer, term, "{}", event.english()),
         }
     }

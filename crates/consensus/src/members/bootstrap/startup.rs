@@ -17,8 +17,9 @@ use crate::raft::error::StartError;
 use crate::raft::{MemberNode, POLL_INTERVAL, encode_pre_vote_probe};
 use crate::status::Status;
 
-/// How long a bootstrap node waits until the other members can vote.
-const VOTERS_READY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a bootstrap node waits until the other members can vote. On a busy disk, they need
+/// seconds to create their logs.
+const VOTERS_READY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cluster {
     /// Completes a bootstrap: gives every member its identity, then initializes the cluster. Does
@@ -100,8 +101,10 @@ impl Cluster {
             loop {
                 let sealed = envelope::seal(context.me, member.node, &request);
                 let message = Message::new(Rpc::PreVote, sealed);
-                let response =
-                    context.transport.call(&member.url, message, VOTERS_READY_TIMEOUT).await;
+                let response = context
+                    .transport
+                    .call(&member.url, message, context.timing.election_timeout_max)
+                    .await;
                 if response.is_ok() || Instant::now() >= deadline {
                     break;
                 }
