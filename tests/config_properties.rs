@@ -24,8 +24,6 @@ fn config_toml(config: &Config) -> String {
     let node = &config.node;
     text("node_id", node.name.as_str());
     text("listen", &node.listen.to_string());
-    let origins: Vec<_> = config.web_origins.iter().map(ToString::to_string).collect();
-    text("web_origins", &origins.join(","));
     text("etcd_listen", &config.etcd_listen.map_or(String::new(), |listen| listen.to_string()));
     if node.is_advertised {
         text("advertise", node.advertise.as_str());
@@ -115,7 +113,6 @@ fn any_value(name: &'static str) -> BoxedStrategy<String> {
         OptionKind::Text(_) => match name {
             "node_id" => "node[1-3]|[a-zA-Z0-9._-]{1,10}".boxed(),
             "listen" => "(127\\.0\\.0\\.1|0\\.0\\.0\\.0|\\[::\\]):[1-9][0-9]{3}".boxed(),
-            "web_origins" => "|http://a:1|http://a:1,http://b:2".boxed(),
             "etcd_listen" => "|(127\\.0\\.0\\.1|0\\.0\\.0\\.0):2379".boxed(),
             "advertise" | "advertise_client" => url.boxed(),
             "peers" => vec(url, 1..4)

@@ -61,11 +61,10 @@ test('with `up`, killing the leader from its own page shows the election', async
     await checkPage(page);
 });
 
-test('with mapped ports, as in Compose, the page fails over too', async ({ page, cluster }) => {
+test('with client URLs, as in Compose, the page fails over too', async ({ page, cluster }) => {
     const nodes = await cluster.planInitialMembers(3);
-    for (const { name, flags } of nodes) {
-        flags.push('--advertise-client', `http://${name}:5000`);
-        flags.push('--web-origins', nodes.map((it) => it.url).join());
+    for (const { url, flags } of nodes) {
+        flags.push('--advertise-client', url.replace('127.0.0.1', 'localhost'));
     }
     await Promise.all(nodes.map((node) => node.start()));
     const [leader] = await cluster.byRole();

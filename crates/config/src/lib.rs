@@ -47,8 +47,6 @@ pub struct Config {
     pub security: SecurityConfig,
     /// `etcd_listen`: a second address of the HTTP server.
     pub etcd_listen: Option<SocketAddr>,
-    /// `web_origins`: where browsers reach the members, if not at their client URLs.
-    pub web_origins: Vec<NodeUrl>,
     /// `http_threads`: threads for client connections; 0: as many as cores and memory allow.
     pub http_threads: u64,
     /// `enable_faults`: whether clients may inject faults.
@@ -70,7 +68,6 @@ impl Config {
             journal: None,
             security: SecurityConfig::default(),
             etcd_listen: None,
-            web_origins: Vec::new(),
             http_threads: 0,
             enable_faults: false,
         }

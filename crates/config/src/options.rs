@@ -83,7 +83,6 @@ pub struct ConfigDraft {
     pub etcd_listen: Option<SocketAddr>,
     pub advertise: Option<NodeUrl>,
     pub advertise_client: Option<NodeUrl>,
-    pub web_origins: Vec<NodeUrl>,
     pub peers: Vec<Peer>,
     /// An empty list means to wait for an invitation.
     pub join: Option<Vec<NodeUrl>>,
@@ -141,10 +140,6 @@ pub const OPTIONS: &[OptionSpec] = &[
         "URL at which clients reach this node, if it differs from advertise: for example behind a \
          proxy, or with published container ports. It appears in redirects and in the list of \
          members. Set it only after all nodes run a version that has this option."),
-    row("web_origins", "\"\"", "URL,…", Text(set_web_origins),
-        "URLs at which browsers reach all members, if ports are mapped, as with Docker. The web UI \
-         fails over to them, and their pages may send any request to this node. Has no effect if \
-         clients need tokens. Empty: the client URLs of the members."),
     row("peers", "\"\"", "NAME=URL,…", Text(set_peers),
         "Initial cluster members, including this node. Must be the same on all of them: \
          node1=http://host1:5000,node2=http://host2:5000. Empty: this node is a cluster of one."),
@@ -276,12 +271,6 @@ fn set_listen(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
 
 fn set_etcd_listen(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     draft.etcd_listen = Some(text).filter(|text| !text.is_empty()).map(address).transpose()?;
-    Ok(())
-}
-
-fn set_web_origins(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
-    let urls = text.split(',').map(str::trim).filter(|url| !url.is_empty());
-    draft.web_origins = urls.map(str::parse).collect::<Result<_, _>>()?;
     Ok(())
 }
 

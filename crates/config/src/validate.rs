@@ -85,7 +85,6 @@ pub(super) fn build_config(raw: RawSettings) -> Result<Config, ConfigError> {
             telemetry: TelemetryConfig { language, ..draft.telemetry },
             legacy_min_acks: raw.legacy_min_acks,
             etcd_listen: draft.etcd_listen,
-            web_origins: draft.web_origins,
             http_threads: draft.http_threads,
             enable_faults: draft.enable_faults,
         }),

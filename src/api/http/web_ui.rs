@@ -19,9 +19,6 @@ pub(crate) fn member_origins(app: &App) -> Vec<NodeUrl> {
     if app.auth.requires_auth() {
         return Vec::new();
     }
-    if !app.config.web_origins.is_empty() {
-        return app.config.web_origins.clone();
-    }
     app.store.status().members.iter().map(|member| member.client_url.clone()).collect()
 }
 
