@@ -26,8 +26,8 @@ scrape_configs:
       - source_labels: [__address__]
         regex: '([^:]+)(?::\d+)?'
         target_label: instance
-    # A node exports 950 samples in a cluster of three, about 1,070 in one of five. The limit
-    # protects Prometheus from a cardinality bug.
+    # A node exports fewer than 1,000 samples in a cluster of three. The limit protects Prometheus
+    # from a cardinality bug.
     sample_limit: 10000
 
   - job_name: prometheus

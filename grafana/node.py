@@ -5,23 +5,18 @@ from style import (
     PER_SECOND,
     Dashboard,
     Query,
-    buckets,
     dashed,
     events,
     failures,
     fixed,
     matching,
-    node_colours,
     override,
     quantile,
     rate,
     secondary,
     steps,
-    traces_link,
     value_mappings,
 )
-
-FSYNC = "bitacora_wal_fsync_duration_seconds"
 
 
 def build():
@@ -104,49 +99,7 @@ def now(dashboard):
 
 
 def log(dashboard):
-    dashboard.row("Write-ahead log (WAL)")
-    dashboard.heatmap(
-        "WAL fsync latency distribution",
-        "Number of fsync calls by duration. An entry is stored only after fsync. A second, slower band "
-        "usually means that another program uses the same disk.",
-        [Query(buckets(FSYNC, NODE), "{{le}}")],
-        "s",
-        w=12,
-    )
-    dashboard.graph(
-        "fsync and write",
-        "Duration of fsync, and of the write to the page cache before it (p99). If writes are slow but fsync "
-        "is fast, the machine has too little memory.",
-        [
-            Query(quantile(0.99, FSYNC, NODE, "instance"), "{{instance}} fsync"),
-            Query(
-                quantile(0.99, "bitacora_wal_append_duration_seconds", NODE, "instance"),
-                "{{instance}} write",
-            ),
-        ],
-        "s",
-        w=12,
-        h=9,
-        legend="table",
-        overrides=secondary("write"),
-        line_at=steps("green", (0.1, "red")),
-    )
-    dashboard.graph(
-        "Entries per fsync",
-        "Number of entries stored by one fsync (p50 and p99). The number rises with the load; this keeps "
-        "writes fast.",
-        [
-            Query(
-                quantile(0.99, "bitacora_wal_batch_entries", NODE, "instance"), "{{instance}} p99"
-            ),
-            Query(
-                quantile(0.5, "bitacora_wal_batch_entries", NODE, "instance"), "{{instance}} p50"
-            ),
-        ],
-        "none",
-        w=8,
-        overrides=secondary("p50"),
-    )
+    dashboard.row("Disk")
     dashboard.graph(
         "WAL bytes written",
         "Bytes per second written to the log, including headers.",
@@ -154,84 +107,6 @@ def log(dashboard):
         "Bps",
         w=8,
         soft_max=1024,
-    )
-    dashboard.graph(
-        "WAL entries written",
-        "Entries per second written to the log. Leader and followers write the same entries.",
-        [Query(rate("bitacora_wal_append_entries_total", NODE, "instance"), "{{instance}}")],
-        PER_SECOND,
-        w=8,
-        soft_max=1,
-    )
-    dashboard.graph(
-        "WAL segments",
-        "Number of WAL segments. A segment is removed when a snapshot contains all its entries and no "
-        "follower needs them.",
-        [Query(f"bitacora_wal_segments{{{NODE}}}", "{{instance}}")],
-        "none",
-        w=8,
-        decimals=0,
-        soft_max=1,
-    )
-    dashboard.graph(
-        "Segments rolled and retired",
-        "rolled: the segment was full and a new one was started. retired (lighter): the segment was no "
-        "longer needed, and was reused or removed.",
-        [
-            Query(
-                events("bitacora_wal_segments_rolled_total", NODE, "instance"),
-                "{{instance}} rolled",
-            ),
-            Query(
-                events("bitacora_wal_segments_retired_total", NODE, "instance"),
-                "{{instance}} retired",
-            ),
-        ],
-        "none",
-        w=8,
-        bars=True,
-        overrides=node_colours(" retired", "light-"),
-        decimals=0,
-        soft_max=1,
-        empty="none in this range",
-    )
-    dashboard.graph(
-        "WAL errors",
-        "Failed writes and fsync calls. The first error stops the node, because the data on the disk must be "
-        "checked before it is used again. Check the kernel messages.",
-        [Query(f"bitacora_wal_errors_total{{{NODE}}} > 0", "{{instance}}")],
-        "none",
-        w=8,
-        decimals=0,
-        soft_max=1,
-        line_at=steps("green", (1, "red")),
-        empty="no disk errors",
-    )
-    dashboard.table(
-        "Last recovery",
-        "How long the node took to read its log at the last start, and how many entries it found. Torn tail: "
-        "a crash left an incomplete entry, and the node removed it. No write in it was acknowledged.",
-        [
-            Query(f"max by (instance) (bitacora_wal_recovery_duration_seconds{{{NODE}}})"),
-            Query(f"max by (instance) (bitacora_wal_recovered_entries{{{NODE}}})"),
-            Query(f"max by (instance) (bitacora_wal_torn_tail{{{NODE}}})"),
-        ],
-        "none",
-        w=8,
-        h=8,
-        columns={
-            "instance": "Node",
-            "Value #A": "Duration",
-            "Value #B": "Entries",
-            "Value #C": "Torn tail",
-        },
-        overrides=[
-            override("Duration", unit="s"),
-            override(
-                "Torn tail",
-                mappings=value_mappings({0: ("no", "green"), 1: ("truncated", "orange")}),
-            ),
-        ],
     )
     dashboard.graph(
         "Disk space",
@@ -306,74 +181,31 @@ def state(dashboard):
         w=6,
         empty="no changes yet",
     )
-    dashboard.graph(
-        "Log readers",
-        "Number of clients that follow the log now.",
-        [Query(f"bitacora_log_tails{{{NODE}}}", "{{instance}}")],
-        "none",
-        w=12,
-        h=7,
-        decimals=0,
-        soft_max=1,
-    )
-    dashboard.graph(
-        "Entries read from the log",
-        "Entries per second read for clients of the log. Clients that follow it share them.",
-        [
-            Query(
-                f"{rate('bitacora_log_entries_served_total', NODE, 'instance')} > 0", "{{instance}}"
-            )
-        ],
-        PER_SECOND,
-        w=12,
-        h=7,
-        soft_max=1,
-        empty="no client reads the log",
-    )
 
 
 def requests(dashboard):
     dashboard.row("Requests")
     dashboard.graph(
         "Requests by route",
-        "Requests per second by route, without the requests between nodes.",
+        "Requests of clients per second, by route.",
         [
             Query(
                 rate(
                     "bitacora_http_requests_total",
                     NODE,
                     "method, route",
-                    ',route!~"/replicate|/replicar|/vote|/pre-vote|/snapshot|/transfer-leader|/read-index|/propose|/control"',
                 )
                 + " > 0",
                 "{{method}} {{route}}",
             )
         ],
         "reqps",
-        w=12,
-        h=9,
+        w=24,
         legend="table",
         soft_max=1,
     )
     dashboard.graph(
-        "Request latency by route",
-        "Time from the request headers to the response headers (p99). Click an exemplar to see the trace of "
-        "one request.",
-        [
-            Query(
-                quantile(0.99, "bitacora_http_request_duration_seconds", NODE, "method, route"),
-                "{{method}} {{route}}",
-                exemplar=True,
-            )
-        ],
-        "s",
-        w=12,
-        h=9,
-        legend="table",
-        links=[traces_link()],
-    )
-    dashboard.graph(
-        "Connections and in-flight requests",
+        "Connections and requests",
         "Open connections from clients and nodes, and requests in progress.",
         [
             Query(f"bitacora_http_connections{{{NODE}}}", "{{instance}} connections"),
@@ -418,16 +250,6 @@ def requests(dashboard):
         w=8,
         overrides=secondary("staleness"),
         empty="no reads in this range",
-    )
-    dashboard.graph(
-        "Write throughput",
-        "Bytes per second of successful writes, counted on the leader.",
-        [Query(f"{rate('bitacora_write_bytes_total', NODE, 'instance')} > 0", "{{instance}}")],
-        "Bps",
-        w=24,
-        h=7,
-        soft_max=1024,
-        empty="no writes in this range",
     )
 
 
@@ -497,13 +319,6 @@ def process(dashboard):
         w=8,
     )
     dashboard.graph(
-        "Virtual memory",
-        "Virtual memory that the process has reserved. Most of it is never used and needs no RAM.",
-        [Query(f"process_virtual_memory_bytes{{{NODE}}}", "{{instance}}")],
-        "bytes",
-        w=8,
-    )
-    dashboard.graph(
         "File descriptors",
         "Fraction of the allowed file descriptors in use. At 100 %, the node accepts no new connections.",
         [Query(f"process_open_fds{{{NODE}}} / process_max_fds{{{NODE}}}", "{{instance}}")],
@@ -512,23 +327,6 @@ def process(dashboard):
         low=0,
         high=1,
         line_at=steps("green", (0.8, "red")),
-    )
-    dashboard.graph(
-        "Threads",
-        "Number of threads: one for requests, one for the log, and some for slow tasks.",
-        [Query(f"process_threads{{{NODE}}}", "{{instance}}")],
-        "none",
-        w=8,
-        decimals=0,
-    )
-    dashboard.graph(
-        "Tasks",
-        "Number of tasks on the main thread, for connections, requests and followers. If the number rises "
-        "for hours, there is a leak.",
-        [Query(f"bitacora_runtime_alive_tasks{{{NODE}}}", "{{instance}}")],
-        "none",
-        w=8,
-        decimals=0,
     )
     dashboard.graph(
         "Event loop lag",

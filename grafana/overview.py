@@ -12,24 +12,26 @@ from style import (
     column,
     dashboard_link,
     dashed,
-    failures,
     fixed,
     leader_rate,
+    leader_total,
     leader_value,
     matching,
     mean,
-    node_colours,
     node_link,
     override,
     quantile,
     rate,
     secondary,
     steps,
-    traces_link,
+    total,
     value_mappings,
 )
 
 ACK = "bitacora_replication_ack_duration_seconds"
+WRITE = "bitacora_write_duration_seconds"
+# One event in a rate interval of 20 s fills half of an axis that ends here.
+ONE_EVENT_AXIS_MAX = 0.1
 ACK_BOUNDS = steps("green", (0.05, "orange"), (0.15, "red"))
 WRITE_BOUNDS = steps("green", (0.1, "orange"), (0.25, "red"))
 RESULTS = colours(
@@ -82,51 +84,137 @@ def build():
         "Shows whether the cluster is healthy, which node leads, how long writes take and which follower is "
         "slow. The first screen shows the current state. The panels below help to find the cause.",
     )
+    totals(dashboard)
+    rates(dashboard)
     summary(dashboard)
     heartbeats(dashboard)
-    writes(dashboard)
     reads(dashboard)
     machines(dashboard)
     return dashboard
 
 
-def summary(dashboard):
-    dashboard.stat(
-        "Safe to lose a node now?",
-        "Writes need a majority of the voters: 2 of 3. This panel counts the additional voters that respond "
-        "to the leader and are up to date. NO: do not restart or stop any node; if one more node fails, "
-        "writes stop. If writes are already stopped, start the missing nodes.",
-        [Query('cluster:bitacora_spare_voters:count{cluster="$cluster"}')],
-        "none",
-        w=5,
-        colour_mode="background",
-        size=None,
-        mappings=value_mappings(
-            {
-                (-100, -1): ("NO, writes are stopped", "dark-red"),
-                0: ("NO, 0 spare", "red"),
-                1: ("yes, 1 spare", "green"),
-                2: ("yes, 2 spare", "green"),
-                (3, 100): ("yes, 3 or more spare", "green"),
-            }
-        ),
-        empty="no node responds",
-        links=[dashboard_link("bitacora-replication", "Missing followers")],
-    )
+def totals(dashboard):
     dashboard.stat(
         "Leader",
         "The node that orders all writes. If the leader hangs, the followers elect a new one in up to about "
-        "2 seconds; if its process exits, in less than 1 second. Two names are an error: there must be only "
-        "one leader in a term.",
+        "2 seconds; if its process exits, in less than 1 second.",
         [Query('instance:bitacora_leads:bool{cluster="$cluster"} == 1', "{{instance}}")],
         "none",
         w=3,
         show="name",
-        size=None,
+        overrides=colours(**NODE_COLOURS),
+        empty="none",
+    )
+    dashboard.stat(
+        "Spare nodes",
+        "How many more nodes may fail before writes stop. Writes need a majority of the voters: 2 of 3. "
+        "At 0, do not stop or restart any node.",
+        [Query('cluster:bitacora_spare_voters:count{cluster="$cluster"}')],
+        "none",
+        w=4,
+        colour_mode="background",
+        thresholds=steps("red", (1, "green")),
+        mappings=value_mappings({(-100, -1): ("no quorum", "dark-red")}),
+        empty="unknown",
+    )
+    dashboard.stat(
+        "Writes",
+        "Successful writes: a majority has them on disk. Each node counts the writes of its own clients, "
+        "and begins at 0 when it restarts.",
+        [Query(total("bitacora_writes_total", CLUSTER + OK))],
+        "short",
+        w=3,
+        empty="0",
+    )
+    dashboard.stat(
+        "Replication acks",
+        "Log entries that each follower has acknowledged to the current leader, since that node started. "
+        "Each write is one entry. Elections and changes of members add a few.",
+        [Query(leader_total("bitacora_replication_acked_entries_total"), "{{peer}}")],
+        "short",
+        w=5,
+        show="value_and_name",
         overrides=colours(**NODE_COLOURS),
         empty="no leader",
-        links=[dashboard_link("bitacora-replication", "Elections")],
     )
+    dashboard.stat(
+        "Heartbeat misses",
+        "Heartbeats of the current leader to which each follower has not responded, since that node "
+        "started. The number rises while a follower is down.",
+        [Query(leader_total("bitacora_heartbeat_misses_total"), "{{peer}}")],
+        "short",
+        w=5,
+        show="value_and_name",
+        thresholds=steps("green", (1, "orange")),
+        empty="no leader",
+    )
+    dashboard.stat(
+        "Write latency",
+        "Time from receiving a write to its result (p99), over the last 5 minutes. Up to 100 ms is good. "
+        "Above 250 ms, see Write latency by phase.",
+        [Query(quantile(0.99, WRITE, CLUSTER, window="5m"), "p99")],
+        "s",
+        w=4,
+        show="value_and_name",
+        thresholds=WRITE_BOUNDS,
+        empty="idle",
+    )
+
+
+def rates(dashboard):
+    dashboard.graph(
+        "Writes per second",
+        "ok: on the disks of a majority. rejected: a precondition failed. invalid: the request was wrong. "
+        "not_leader: redirected to the leader. All other results are failures of the cluster. Writes with "
+        "timeout or unknown may still have been applied.",
+        [
+            Query(rate("bitacora_writes_total", NODE, "result", OK), "ok"),
+            Query(f"{rate('bitacora_writes_total', NODE, 'result', NOT_OK)} > 0", "{{result}}"),
+        ],
+        "short",
+        w=6,
+        h=7,
+        overrides=RESULTS,
+        soft_max=ONE_EVENT_AXIS_MAX,
+    )
+    dashboard.graph(
+        "Acks per second",
+        "Log entries per second that each follower has on disk and has acknowledged. The lines cover each "
+        "other while all followers keep up.",
+        [Query(rate("bitacora_replication_acked_entries_total", PEER, "peer"), "{{peer}}")],
+        "short",
+        w=6,
+        h=7,
+        soft_max=ONE_EVENT_AXIS_MAX,
+        empty="no leader",
+    )
+    dashboard.graph(
+        "Misses per second",
+        "Heartbeats per second to which a follower has not responded. The replication dashboard shows the "
+        "reasons.",
+        [Query(rate("bitacora_heartbeat_misses_total", PEER, "peer"), "{{peer}}")],
+        "short",
+        w=6,
+        h=7,
+        soft_max=ONE_EVENT_AXIS_MAX,
+        empty="no leader",
+    )
+    dashboard.graph(
+        "Write latency over time",
+        "Median and p99 write latency. Click an exemplar to see the trace of one write.",
+        [
+            Query(quantile(0.99, WRITE, NODE), "p99", exemplar=True),
+            Query(quantile(0.5, WRITE, NODE), "p50"),
+        ],
+        "s",
+        w=6,
+        h=7,
+        line_at=WRITE_BOUNDS,
+        empty="no writes in this range",
+    )
+
+
+def summary(dashboard):
     dashboard.stat(
         "Alerts",
         "Number of firing alerts. Each has a runbook in docs/runbooks.",
@@ -137,50 +225,9 @@ def summary(dashboard):
         ],
         "none",
         w=3,
+        h=5,
         mappings=value_mappings({0: ("none", "green")}),
         thresholds=steps("green", (1, "orange")),
-    )
-    dashboard.stat(
-        "Writes",
-        "Successful writes per second. A write succeeds when a majority of the voters has it on disk.",
-        [Query(f'sum(rate(bitacora_writes_total{{{CLUSTER},result="ok"}}[$__rate_interval]))')],
-        "wps",
-        w=3,
-        decimals=0,
-        empty="no writes",
-    )
-    dashboard.stat(
-        "Write latency",
-        "Time from when the leader accepts a write until its result is known, over the last 5 minutes. Up to "
-        "100 ms is good. Above 250 ms, see Write latency by phase.",
-        [
-            Query(quantile(0.5, "bitacora_write_duration_seconds", CLUSTER, window="5m"), "p50"),
-            Query(quantile(0.99, "bitacora_write_duration_seconds", CLUSTER, window="5m"), "p99"),
-        ],
-        "s",
-        w=4,
-        show="value_and_name",
-        size=28,
-        thresholds=WRITE_BOUNDS,
-        empty="no writes",
-        links=[traces_link()],
-    )
-    dashboard.stat(
-        "Slowest follower",
-        "The follower with the slowest acknowledgements (p99). One slow follower does not delay writes while "
-        "a majority is fast. If the value is red, compare the fsync latencies of the nodes.",
-        [
-            Query(
-                f"topk(1, {quantile(0.99, ACK, CLUSTER, 'peer', leader_only=True, window='5m')})",
-                "{{peer}}",
-            )
-        ],
-        "s",
-        w=3,
-        show="value_and_name",
-        size=28,
-        thresholds=ACK_BOUNDS,
-        empty="no writes",
     )
     dashboard.stat(
         "Failed writes",
@@ -188,24 +235,20 @@ def summary(dashboard):
         "majority, overload or timeout. Invalid requests and failed preconditions do not count.",
         [Query('cluster:bitacora_write_errors:ratio_rate5m{cluster="$cluster"}')],
         "percentunit",
-        w=3,
+        w=4,
+        h=5,
         decimals=2,
         thresholds=steps("green", (0.001, "orange"), (0.0144, "red")),
-        empty="no writes",
+        empty="idle",
     )
 
     dashboard.table(
         "Followers (leader view)",
-        "Values of the last minute, one row per follower. Acks: acknowledgements per second. Ack p99: their "
+        "Values of the last minute, one row per follower. Ack p99: acknowledgement "
         "latency. RTT p99: heartbeat round-trip time. Missing: entries not acknowledged yet. Behind: age of "
         "the oldest missing entry. Success: fraction of successful heartbeats. Coloured cells show a "
         "problem. Click a name to open the dashboard of that node.",
         [
-            Query(
-                leader_rate(
-                    "bitacora_replication_acks_total", only=',result="success"', window="1m"
-                )
-            ),
             Query(quantile(0.99, ACK, PEER, "peer", leader_only=True, window="1m")),
             Query(leader_value("bitacora_replication_lag_entries")),
             Query(leader_value("bitacora_replication_lag_seconds")),
@@ -225,21 +268,18 @@ def summary(dashboard):
             ),
         ],
         "short",
-        w=13,
-        h=7,
-        cells="md",
+        w=17,
+        h=5,
         columns={
             "peer": "Follower",
-            "Value #A": "Acks",
-            "Value #B": "Ack p99",
-            "Value #C": "Missing",
-            "Value #D": "Behind",
-            "Value #E": "Success",
-            "Value #F": "RTT p99",
+            "Value #A": "Ack p99",
+            "Value #B": "Missing",
+            "Value #C": "Behind",
+            "Value #D": "Success",
+            "Value #E": "RTT p99",
         },
         overrides=[
             override("Follower", links=node_link()),
-            column("Acks", PER_SECOND, decimals=0),
             column("Ack p99", "s", cell_thresholds(ACK_BOUNDS)),
             column("Missing", "suffix: entries", decimals=0),
             column("Behind", "s", steps("transparent", (1, "orange"), (10, "red"))),
@@ -271,38 +311,11 @@ def summary(dashboard):
             for phase in PHASES
         ],
         "s",
-        w=11,
-        h=7,
         stack=True,
         overrides=colours(**PHASES),
         empty="no writes in this range",
-        links=[traces_link()],
     )
 
-    dashboard.graph(
-        "Acknowledgements",
-        "Responses per second from each follower to the leader's entries. Bars show problems. conflict: the "
-        "follower's log differs and is being repaired. higher_vote: the follower knows a newer term. "
-        "timeout: no response in time. error: the request failed.",
-        [
-            Query(
-                leader_rate("bitacora_replication_acks_total", only=',result="success"'),
-                "{{peer}}",
-            ),
-            Query(
-                leader_rate("bitacora_replication_acks_total", "peer, result", ',result!="success"')
-                + " > 0",
-                "{{peer}} {{result}}",
-            ),
-        ],
-        PER_SECOND,
-        h=8,
-        overrides=failures(
-            conflict="yellow", higher_vote="light-red", timeout="red", error="dark-red"
-        ),
-        soft_max=1,
-        empty="no leader",
-    )
     dashboard.graph(
         "Acknowledgement latency",
         "Time from when the leader sends entries until the follower has them on disk (p50 and p99). With "
@@ -319,7 +332,6 @@ def summary(dashboard):
         overrides=secondary("p50"),
         line_at=ACK_BOUNDS,
         empty="no writes in this range",
-        links=[traces_link()],
     )
     dashboard.graph(
         "Follower lag",
@@ -338,26 +350,6 @@ def summary(dashboard):
 def heartbeats(dashboard):
     dashboard.row("Heartbeats: can the nodes reach each other?")
     dashboard.graph(
-        "Missed heartbeats (leader view)",
-        "Heartbeats per second without a successful response, by follower and reason. timeout: no response "
-        "in time. connect: no connection. http: an HTTP error. higher_vote: the follower knows a newer term. "
-        "The leader sends at least 10 heartbeats per second at an interval of 100 ms.",
-        [
-            Query(
-                leader_rate("bitacora_heartbeat_misses_total", "peer, reason") + " > 0",
-                "{{peer}} {{reason}}",
-            )
-        ],
-        PER_SECOND,
-        bars=True,
-        overrides=[
-            *node_colours(" connect", "dark-"),
-            *node_colours(" (http|higher_vote)", "light-"),
-        ],
-        soft_max=1,
-        empty="no missed heartbeats in this range",
-    )
-    dashboard.graph(
         "Missed heartbeats (follower view)",
         "Heartbeat intervals per second in which a follower received no heartbeat. If the heartbeats stop "
         "for the election timeout, the follower starts an election. If one node misses heartbeats, check "
@@ -369,6 +361,7 @@ def heartbeats(dashboard):
             )
         ],
         PER_SECOND,
+        w=12,
         bars=True,
         soft_max=1,
         empty="no missed heartbeats in this range",
@@ -385,71 +378,9 @@ def heartbeats(dashboard):
             Query(f"max(bitacora_config_heartbeat_interval_seconds{{{CLUSTER}}})", "interval"),
         ],
         "s",
+        w=12,
         overrides=[dashed("interval")],
         empty="no leader",
-    )
-
-
-def writes(dashboard):
-    dashboard.row("Writes in detail")
-    dashboard.graph(
-        "Writes by result",
-        "Writes per second. ok: on the disks of a majority. rejected: a precondition failed. invalid: the "
-        "request was wrong. not_leader: redirected to the leader. All other results are failures of the "
-        "cluster. Writes with timeout or unknown may still have been applied.",
-        [
-            Query(rate("bitacora_writes_total", NODE, "result", OK), "ok"),
-            Query(f"{rate('bitacora_writes_total', NODE, 'result', NOT_OK)} > 0", "{{result}}"),
-        ],
-        "wps",
-        w=6,
-        stack=True,
-        overrides=RESULTS,
-        soft_max=1,
-        empty="no writes in this range",
-    )
-    dashboard.graph(
-        "Write latency percentiles",
-        "Median, p95 and p99 write latency. Click an exemplar to see the trace of one write.",
-        [
-            Query(quantile(0.99, "bitacora_write_duration_seconds", NODE), "p99", exemplar=True),
-            Query(quantile(0.95, "bitacora_write_duration_seconds", NODE), "p95"),
-            Query(quantile(0.5, "bitacora_write_duration_seconds", NODE), "p50"),
-        ],
-        "s",
-        w=6,
-        line_at=WRITE_BOUNDS,
-        empty="no writes in this range",
-        links=[traces_link()],
-    )
-    dashboard.graph(
-        "Writes in flight",
-        "Writes on each node that wait for admission, for the leader or for a majority.",
-        [Query(f"bitacora_proposals_pending{{{NODE}}}", "{{instance}}")],
-        "none",
-        w=6,
-        decimals=0,
-        soft_max=5,
-    )
-    dashboard.graph(
-        "Forwarded requests",
-        "Requests per second that followers forwarded to the leader. Bars show errors: the leader did not "
-        "respond, or was no longer the leader.",
-        [
-            Query(
-                f"{rate('bitacora_forwarded_requests_total', NODE, 'instance', OK)} > 0",
-                "{{instance}}",
-            ),
-            Query(
-                f"{rate('bitacora_forwarded_requests_total', NODE, 'instance', NOT_OK)} > 0",
-                "{{instance}} error",
-            ),
-        ],
-        "reqps",
-        w=6,
-        soft_max=1,
-        overrides=failures(error="red"),
-        empty="none: clients send requests to the leader",
     )
 
 
@@ -470,7 +401,6 @@ def reads(dashboard):
         w=8,
         stack=True,
         overrides=colours(**READS),
-        soft_max=1,
         empty="no reads in this range",
     )
     dashboard.graph(
@@ -487,18 +417,16 @@ def reads(dashboard):
         w=8,
         overrides=colours(**READS),
         empty="no reads in this range",
-        links=[traces_link()],
     )
     dashboard.graph(
         "Requests by status",
-        "All HTTP requests per second, from clients and nodes. 412: a precondition failed. 503: refused and "
+        "HTTP requests of clients per second. 412: a precondition failed. 503: refused and "
         "not applied. 504: may have been applied.",
         [Query(f"{rate('bitacora_http_requests_total', NODE, 'code')} > 0", "{{code}}")],
         "reqps",
         w=8,
         stack=True,
         overrides=STATUSES,
-        soft_max=1,
     )
 
 

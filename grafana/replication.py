@@ -7,22 +7,16 @@ from style import (
     PER_SECOND,
     Dashboard,
     Query,
-    buckets,
-    colours,
     dashed,
     events,
     failures,
-    leader_rate,
     leader_value,
     mean,
     node_colours,
     on_leader,
-    override,
     quantile,
     rate,
-    secondary,
     steps,
-    traces_link,
     value_mappings,
 )
 
@@ -67,7 +61,7 @@ def elections(dashboard):
             )
         ],
         "none",
-        w=16,
+        w=18,
         h=7,
         mappings=value_mappings(
             {
@@ -80,27 +74,11 @@ def elections(dashboard):
         ),
     )
     dashboard.stat(
-        "Time as leader",
-        "How long the current leader has led. If the time keeps resetting, check the missed heartbeats.",
-        [
-            Query(
-                f"clamp_min(time() - {on_leader(f'bitacora_raft_leader_start_timestamp_seconds{{{CLUSTER}}}')}, 0)",
-                "{{instance}}",
-            )
-        ],
-        "s",
-        w=4,
-        h=7,
-        decimals=1,
-        show="value_and_name",
-        empty="no leader",
-    )
-    dashboard.stat(
         "Leader changes, 1 h",
         "Number of leader changes in the last hour. A rolling restart of three nodes causes up to three.",
         [Query(f"round(max(increase(bitacora_raft_leader_changes_total{{{CLUSTER}}}[1h])))")],
         "none",
-        w=4,
+        w=6,
         h=7,
         decimals=0,
         thresholds=steps("green", (4, "orange"), (10, "red")),
@@ -112,21 +90,17 @@ def elections(dashboard):
         "other.",
         [Query(f"bitacora_raft_term{{{NODE}}}", "{{instance}}")],
         "none",
-        w=5,
+        w=8,
         decimals=0,
     )
     dashboard.graph(
-        "Elections and leadership transfers",
-        "Elections that a node started, won or lost (lighter). Darker bars: a leader stepped down, or "
+        "Elections and transfers",
+        "Elections that a node started, won or lost (lighter). Darker bars: a leader "
         "transferred its leadership to another node.",
         [
             Query(
                 events("bitacora_raft_elections_total", NODE, "instance, result"),
                 "{{instance}} {{result}}",
-            ),
-            Query(
-                events("bitacora_raft_stepdowns_total", NODE, "instance"),
-                "{{instance}} stepped down",
             ),
             Query(
                 events("bitacora_raft_leadership_transfers_total", NODE, "instance, result"),
@@ -138,33 +112,8 @@ def elections(dashboard):
         bars=True,
         overrides=[
             *node_colours(" lost", "light-"),
-            *node_colours(" (stepped down|transfer.*)", "dark-"),
+            *node_colours(" transfer", "dark-"),
         ],
-        decimals=0,
-        soft_max=1,
-        empty="none in this range",
-    )
-    dashboard.graph(
-        "Votes",
-        "Responses to vote requests. Before an election, a node checks with pre_vote whether it could win. "
-        "So a node that was only disconnected does not disturb the leader.",
-        [
-            Query(
-                events("bitacora_raft_votes_total", NODE, "kind, result"),
-                "{{kind}} {{result}}",
-            )
-        ],
-        "none",
-        w=5,
-        bars=True,
-        overrides=colours(
-            **{
-                "vote granted": "green",
-                "vote rejected": "red",
-                "pre_vote granted": "light-green",
-                "pre_vote rejected": "light-red",
-            }
-        ),
         decimals=0,
         soft_max=1,
         empty="none in this range",
@@ -180,7 +129,7 @@ def elections(dashboard):
             Query(f"bitacora_raft_leaderless_seconds{{{NODE}}} > 0", "{{instance}} no leader yet"),
         ],
         "s",
-        w=6,
+        w=8,
         bars=True,
         stack=None,
         overrides=node_colours(" no leader yet", "dark-"),
@@ -189,15 +138,7 @@ def elections(dashboard):
 
 
 def log(dashboard):
-    dashboard.row("Raft log")
-    dashboard.graph(
-        "Entries applied",
-        "Entries per second that each node applies to its state. The lines should be almost equal.",
-        [Query(rate("bitacora_applied_entries_total", NODE, "instance"), "{{instance}}")],
-        PER_SECOND,
-        w=6,
-        soft_max=1,
-    )
+    dashboard.row("Replication")
     dashboard.graph(
         "Committed, not applied",
         "Committed entries that the node has not applied yet. If the number is high on the leader, writes "
@@ -210,54 +151,14 @@ def log(dashboard):
             )
         ],
         "short",
-        w=6,
+        w=8,
         soft_max=10,
         decimals=0,
         line_at=steps("green", (5000, "red")),
     )
-    dashboard.graph(
-        "Not committed yet",
-        "Entries in the leader's log that are not committed yet, because no majority has them. If the line "
-        "keeps rising, the followers do not respond.",
-        [
-            Query(
-                on_leader(
-                    f"bitacora_raft_last_log_index{{{CLUSTER}}} - bitacora_raft_commit_index{{{CLUSTER}}}"
-                ),
-                "{{instance}}",
-            )
-        ],
-        "short",
-        w=6,
-        soft_max=10,
-        decimals=0,
-        empty="no leader",
-    )
-    dashboard.graph(
-        "Quorum latency",
-        "Time from when an entry is in the leader's log until a majority has it on disk (p50 and p99). If "
-        "the time is long, check the followers and the network.",
-        [
-            Query(quantile(0.99, "bitacora_replication_quorum_duration_seconds", NODE), "p99"),
-            Query(quantile(0.5, "bitacora_replication_quorum_duration_seconds", NODE), "p50"),
-        ],
-        "s",
-        w=6,
-        empty="no writes in this range",
-    )
 
 
 def leader_side(dashboard):
-    dashboard.row("Replication (leader view)")
-    dashboard.heatmap(
-        "Acknowledgement latency distribution",
-        "Number of acknowledgements by duration. Two bands usually mean that one follower is slower than the "
-        "other. Click an exemplar to see the trace of one acknowledgement.",
-        [Query(buckets(ACK, CLUSTER), "{{le}}", exemplar=True)],
-        "s",
-        w=12,
-        links=[traces_link()],
-    )
     dashboard.graph(
         "Acknowledgements by result",
         "Responses per second from each follower. success: the entries are on disk. conflict: the follower's "
@@ -270,8 +171,7 @@ def leader_side(dashboard):
             )
         ],
         PER_SECOND,
-        w=12,
-        h=9,
+        w=16,
         legend="table",
         overrides=failures(
             conflict="yellow", higher_vote="light-red", timeout="red", error="dark-red"
@@ -285,69 +185,9 @@ def leader_side(dashboard):
         "count as up to date, and the cluster tolerates one failure fewer.",
         [Query(leader_value("bitacora_replication_lag_seconds"), "{{peer}}")],
         "s",
-        w=6,
-        soft_max=1,
-        line_at=steps("green", (10, "red")),
-        empty="no leader",
-    )
-    dashboard.graph(
-        "Lag in bytes",
-        "Size of the entries that a follower has not acknowledged yet.",
-        [Query(leader_value("bitacora_replication_lag_bytes"), "{{peer}}")],
-        "bytes",
-        w=6,
-        soft_max=1024,
-        empty="no leader",
-    )
-    dashboard.graph(
-        "Time since the last acknowledgement",
-        "Time since the last acknowledgement of a follower with missing entries. A follower that has all "
-        "entries has no line. Above 10 s, check whether the follower runs.",
-        [
-            Query(
-                "max by (peer) ("
-                + on_leader(
-                    f"clamp_min(timestamp(bitacora_replication_last_ack_timestamp_seconds{{{PEER}}})"
-                    f" - (bitacora_replication_last_ack_timestamp_seconds{{{PEER}}} > 0), 0)"
-                    f" and bitacora_replication_lag_entries{{{PEER}}} > 0"
-                )
-                + ")",
-                "{{peer}}",
-            )
-        ],
-        "s",
-        w=6,
-        soft_max=1,
-        line_at=steps("green", (10, "red")),
-        empty="no follower has missing entries",
-    )
-    dashboard.graph(
-        "Requests in flight",
-        "Append requests that a follower has not acknowledged yet.",
-        [Query(leader_value("bitacora_replication_inflight_requests"), "{{peer}}")],
-        "none",
-        w=6,
-        soft_max=1,
-        decimals=0,
-        empty="no leader",
-    )
-    dashboard.graph(
-        "Entries sent",
-        "Entries per second that the leader sends to each follower. If the number is higher than the writes, "
-        "the follower is catching up or entries are sent again.",
-        [Query(leader_rate("bitacora_replication_entries_total"), "{{peer}}")],
-        PER_SECOND,
         w=8,
         soft_max=1,
-        empty="no leader",
-    )
-    dashboard.graph(
-        "Bytes sent",
-        "Bytes of entries per second that the leader sends to each follower, without HTTP headers.",
-        [Query(leader_rate("bitacora_replication_bytes_total"), "{{peer}}")],
-        "Bps",
-        w=8,
-        soft_max=1024,
+        line_at=steps("green", (10, "red")),
         empty="no leader",
     )
     dashboard.graph(
@@ -381,23 +221,6 @@ def leader_side(dashboard):
 
 
 def follower_side(dashboard):
-    dashboard.row("Replication (follower view)")
-    dashboard.graph(
-        "Append requests by result",
-        "Append requests that each node handled, per second and by result. If the leader counts fewer "
-        "responses, the network loses some.",
-        [
-            Query(
-                f"{rate('bitacora_append_requests_total', NODE, 'instance, result')} > 0",
-                "{{instance}} {{result}}",
-            )
-        ],
-        PER_SECOND,
-        w=8,
-        overrides=failures(conflict="yellow", higher_vote="light-red", error="dark-red"),
-        soft_max=1,
-        empty="nothing received",
-    )
     dashboard.graph(
         "Append handler latency",
         "Time that a follower needs to handle an append request, without the network (p99). If this time is "
@@ -412,40 +235,10 @@ def follower_side(dashboard):
         w=8,
         empty="nothing received",
     )
-    dashboard.graph(
-        "Log truncations",
-        "Number of times that a node removed entries from the end of its log, because the leader has "
-        "different ones. This can happen after a leader change. Committed entries are never removed.",
-        [Query(events("bitacora_log_truncations_total", NODE, "instance"), "{{instance}}")],
-        "none",
-        w=8,
-        bars=True,
-        decimals=0,
-        soft_max=1,
-        empty="none in this range",
-    )
 
 
 def heartbeats(dashboard):
     dashboard.row("Heartbeats")
-    dashboard.graph(
-        "Heartbeats sent and received",
-        "Heartbeats per second that the leader sends to each follower, and that each follower receives. Both "
-        "numbers should be equal, and at least 10 per second at an interval of 100 ms.",
-        [
-            Query(
-                f"{rate('bitacora_heartbeats_sent_total', CLUSTER, 'instance, peer')} > 0", FROM_TO
-            ),
-            Query(
-                f"{rate('bitacora_leader_heartbeats_received_total', NODE, 'instance')} > 0",
-                "{{instance}} received",
-            ),
-        ],
-        PER_SECOND,
-        w=8,
-        overrides=secondary("received"),
-        soft_max=1,
-    )
     dashboard.graph(
         "Heartbeat gap",
         "Time between two heartbeats that a follower receives (p99). Above the dashed line (the shortest "
@@ -465,45 +258,6 @@ def heartbeats(dashboard):
         overrides=[dashed("election timeout")],
     )
     dashboard.graph(
-        "Time since the last heartbeat",
-        "Time since each follower received the last heartbeat. The leader has no line. Above the dashed line "
-        "(the longest election timeout), the follower has lost its leader.",
-        [
-            Query(
-                f"clamp_min(timestamp(bitacora_leader_last_heartbeat_timestamp_seconds{{{NODE}}})"
-                f" - (bitacora_leader_last_heartbeat_timestamp_seconds{{{NODE}}} > 0), 0)"
-                f" unless on (cluster, job, instance) bitacora_raft_is_leader{{{CLUSTER}}} == 1",
-                "{{instance}}",
-            ),
-            Query(
-                f"max(bitacora_config_election_timeout_max_seconds{{{CLUSTER}}})",
-                "election timeout",
-            ),
-        ],
-        "s",
-        w=8,
-        overrides=[dashed("election timeout")],
-    )
-    dashboard.graph(
-        "Heartbeat RTT by leader",
-        "Time from sending a heartbeat until its response arrives (p50 and p99).",
-        [
-            Query(
-                quantile(0.99, "bitacora_heartbeat_rtt_seconds", CLUSTER, "instance, peer"),
-                FROM_TO + " p99",
-            ),
-            Query(
-                quantile(0.5, "bitacora_heartbeat_rtt_seconds", CLUSTER, "instance, peer"),
-                FROM_TO + " p50",
-            ),
-        ],
-        "s",
-        w=12,
-        overrides=secondary("p50"),
-        legend="table",
-        empty="no leader",
-    )
-    dashboard.graph(
         "Heartbeats missed or sent late",
         "Heartbeats per second without a successful response, by leader, follower and reason. sent late: the "
         "leader sent the heartbeat more than one interval late. Then the leader is slow, not the follower.",
@@ -518,7 +272,7 @@ def heartbeats(dashboard):
             ),
         ],
         PER_SECOND,
-        w=12,
+        w=16,
         bars=True,
         legend="table",
         overrides=[
@@ -593,61 +347,4 @@ def members(dashboard):
         "s",
         w=6,
         empty="no snapshot in the last hour",
-    )
-    dashboard.table(
-        "Latest snapshots",
-        "A snapshot contains the whole state. After a restart, a node reads its snapshot and then the newer "
-        "entries of the log. Older entries can be removed. A node without a row has no snapshot yet; this is "
-        "normal while the log is short.",
-        [
-            Query(
-                f"max by (instance) (time() - (bitacora_snapshot_timestamp_seconds{{{NODE}}} > 0))"
-            ),
-            Query(f"max by (instance) (bitacora_snapshot_size_bytes{{{NODE}}})"),
-            Query(f"max by (instance) (bitacora_raft_snapshot_index{{{NODE}}})"),
-            Query(
-                f"max by (instance) (bitacora_raft_last_log_index{{{NODE}}} - bitacora_raft_snapshot_index{{{NODE}}})"
-            ),
-        ],
-        "none",
-        w=11,
-        h=7,
-        columns={
-            "instance": "Node",
-            "Value #A": "Age",
-            "Value #B": "Size",
-            "Value #C": "Up to index",
-            "Value #D": "Entries since",
-        },
-        overrides=[
-            override("Age", unit="s", decimals=1),
-            override("Size", unit="bytes"),
-        ],
-    )
-    dashboard.table(
-        "Cluster ids",
-        "Cluster id of each node. All ids must be equal. A node with a different id belongs to another "
-        "cluster.",
-        [Query(f"max by (instance, node_id, cluster_id) (bitacora_cluster_info{{{NODE}}})")],
-        "none",
-        w=9,
-        h=7,
-        columns={"instance": "Node", "node_id": "Node id", "cluster_id": "Cluster"},
-        hide=("Value",),
-        overrides=[override("Node", custom__width=90), override("Node id", custom__width=110)],
-    )
-    dashboard.graph(
-        "Snapshot bytes sent",
-        "Bytes of snapshots per second sent to followers that are too far behind for the log.",
-        [
-            Query(
-                f"{rate('bitacora_snapshot_sent_bytes_total', NODE, 'instance')} > 0",
-                "{{instance}}",
-            )
-        ],
-        "Bps",
-        w=4,
-        h=7,
-        soft_max=1024,
-        empty="none in this range",
     )

@@ -4,12 +4,7 @@ All dashboards use this file, so a legend, a colour or a unit can be changed in 
 The output is classic dashboard JSON, which Grafana 10 to 13 can read from files.
 """
 
-import json
-import urllib.parse
-
 PROMETHEUS = {"type": "prometheus", "uid": "${datasource}"}
-JAEGER_UID = "jaeger"
-SERVICE = "bitacora"  # the name of the service in traces
 TAG = "bitacora"
 COLUMNS = 24
 SCHEMA_VERSION = 42
@@ -18,7 +13,7 @@ PER_SECOND = "suffix:/s"
 # Nodes with other names get a colour from Grafana's palette.
 NODE_COLOURS = {"node1": "blue", "node2": "yellow", "node3": "purple"}
 # Quantiles of all writes or reads together. The slowest has the strongest colour.
-QUANTILE_COLOURS = {"p99": "green", "p95": "light-green", "p50": "super-light-green"}
+QUANTILE_COLOURS = {"p99": "green", "p50": "super-light-green"}
 # Quantiles have no points without events. Gaps of up to 30 seconds are drawn as a line.
 SPAN_NULLS_MS = 30_000
 
@@ -51,6 +46,16 @@ def leader_rate(metric, by="peer", only="", window=RATE):
     return f"sum by ({by}) ({on_leader(f'rate({metric}{{{PEER}{only}}}[{window}])')})"
 
 
+def total(metric, selector):
+    """The sum of a counter over all nodes. A node that is down keeps its last value for an hour."""
+    return f"sum(last_over_time({metric}{{{selector}}}[1h]))"
+
+
+def leader_total(metric):
+    """The leader's counter for each follower."""
+    return f"sum by (peer) ({on_leader(f'{metric}{{{PEER}}}')})"
+
+
 def leader_value(metric):
     """The leader's value for each follower."""
     return f"max by (peer) ({on_leader(f'{metric}{{{PEER}}}')})"
@@ -76,12 +81,6 @@ def mean(metric, selector, by, window=RATE):
         for part in ("sum", "count")
     )
     return f"{total} / ({count} > 0)"
-
-
-def buckets(metric, selector, leader_only=False):
-    """The buckets of a histogram, for a heatmap."""
-    inner = f"increase({metric}_bucket{{{selector}}}[{RATE}])"
-    return f"sum by (le) ({on_leader(inner) if leader_only else inner})"
 
 
 # --- queries, thresholds, mappings, links ---------------------------------------------------------
@@ -234,23 +233,6 @@ def node_link():
     ]
 
 
-def traces_link(title="Traces in this range"):
-    """A link to the traces of the selected time range, in Explore."""
-    query = {
-        "refId": "A",
-        "datasource": {"type": "jaeger", "uid": JAEGER_UID},
-        "queryType": "search",
-        "service": SERVICE,
-        "limit": 50,
-    }
-    time_range = {"from": "${__from}", "to": "${__to}"}
-    traces = {"datasource": JAEGER_UID, "queries": [query], "range": time_range}
-    pane = json.dumps({"traces": traces}, separators=(",", ":"))
-    # Grafana replaces ${…}, so these parts must not be percent-encoded.
-    url = "/explore?schemaVersion=1&orgId=1&panes=" + urllib.parse.quote(pane, safe="${}_:,")
-    return _link(title, url, "Latency breakdown of individual requests", targetBlank=True)
-
-
 # --- panels ---------------------------------------------------------------------------------------
 
 
@@ -283,13 +265,12 @@ class Dashboard:
         queries,
         unit,
         w,
-        h=5,
+        h=4,
         show="value",
         colour_mode="value",
-        size=36,
         **kwargs,
     ):
-        """A large number or a few words. If `size` is None, the text is as large as possible."""
+        """A large number or a few words."""
         options = {
             "colorMode": colour_mode,
             "graphMode": "none",
@@ -300,9 +281,8 @@ class Dashboard:
             "showPercentChange": False,
             "percentChangeColorMode": "standard",
             "reduceOptions": {"calcs": ["lastNotNull"], "fields": "", "values": False},
+            "text": {"valueSize": 28, "titleSize": 16},
         }
-        if size:
-            options["text"] = {"valueSize": size, "titleSize": 16}
         self._add(
             "stat",
             title,
@@ -389,43 +369,6 @@ class Dashboard:
             **kwargs,
         )
 
-    def heatmap(self, title, description, queries, unit, w=12, h=9, **kwargs):
-        """A distribution over time. Exemplars are dots that can be clicked."""
-        options = {
-            "calculate": False,
-            "cellGap": 0,
-            "cellValues": {"unit": "short", "decimals": 0},
-            "color": {
-                "mode": "scheme",
-                "scheme": "Oranges",
-                "fill": "dark-orange",
-                "scale": "exponential",
-                "exponent": 0.5,
-                "steps": 64,
-                "reverse": False,
-            },
-            "yAxis": {"unit": unit, "axisPlacement": "left", "reverse": False},
-            "rowsFrame": {"layout": "auto"},
-            "filterValues": {"le": 1e-9},
-            "legend": {"show": True},
-            "exemplars": {"color": "rgba(31, 96, 196, 0.8)"},
-            "tooltip": {"mode": "single", "yHistogram": True, "showColorScale": False},
-        }
-        self._add(
-            "heatmap",
-            title,
-            description,
-            queries,
-            unit,
-            w,
-            h,
-            options,
-            result_format="heatmap",
-            colour="thresholds",
-            custom={"scaleDistribution": {"type": "linear"}},
-            **kwargs,
-        )
-
     def timeline(self, title, description, queries, unit, w=24, h=6, **kwargs):
         """States over time, with one band per series."""
         options = {
@@ -461,12 +404,11 @@ class Dashboard:
         columns,
         hide=(),
         overrides=(),
-        cells="sm",
         **kwargs,
     ):
         """One row for each value of the labels that all queries share."""
         options = {
-            "cellHeight": cells,
+            "cellHeight": "sm",
             "showHeader": True,
             "footer": {"show": False, "reducer": ["sum"], "fields": "", "countRows": False},
             "sortBy": [{"displayName": next(iter(columns.values())), "desc": False}],
@@ -594,8 +536,8 @@ class Dashboard:
             "weekStart": "",
             "liveNow": False,
             "preload": False,
-            "refresh": "10s",
-            "time": {"from": "now-30m", "to": "now"},
+            "refresh": "5s",
+            "time": {"from": "now-5m", "to": "now"},
             "timepicker": {"refresh_intervals": ["5s", "10s", "30s", "1m", "5m"]},
             "templating": {"list": _variables()},
             "annotations": {"list": _annotations()},
@@ -610,7 +552,6 @@ class Dashboard:
                     includeVars=True,
                     keepTime=True,
                 ),
-                traces_link(),
             ],
             "panels": self.panels,
         }
@@ -697,12 +638,13 @@ def _annotations():
             f',severity{critical}"critical"}})'
         )
 
-    def annotation(name, colour, expr, title, enable=True, **kwargs):
+    def annotation(name, colour, expr, title, **kwargs):
         return {
             "name": name,
             "datasource": PROMETHEUS,
-            "enable": enable,
-            "hide": False,
+            "enable": True,
+            # Switches for them would take a row of the first screen.
+            "hide": True,
             "iconColor": colour,
             "expr": expr,
             "titleFormat": title,
@@ -748,5 +690,5 @@ def _annotations():
             useValueForTime=True,
         ),
         annotation("Critical alert", "red", alerts("="), "{{alertname}}"),
-        annotation("Other alert", "orange", alerts("!="), "{{alertname}}", enable=False),
+        annotation("Other alert", "orange", alerts("!="), "{{alertname}}"),
     ]

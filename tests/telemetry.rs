@@ -14,8 +14,10 @@ use bitacora_telemetry::endpoints::EndpointInfo;
 use bitacora_telemetry::metrics::{self, AckResult, METRICS, MetricKind, WriteOp, WriteResult};
 use bitacora_types::{ClusterId, NodeName};
 
-const KEY: EndpointInfo = EndpointInfo { method: "GET", route: "/v1/kv/{key}", is_traced: true };
-const LIVEZ: EndpointInfo = EndpointInfo { method: "GET", route: "/livez", is_traced: false };
+const KEY: EndpointInfo =
+    EndpointInfo { method: "GET", route: "/v1/kv/{key}", is_traced: true, is_internal: false };
+const LIVEZ: EndpointInfo =
+    EndpointInfo { method: "GET", route: "/livez", is_traced: false, is_internal: true };
 
 #[test]
 fn the_reference_is_generated_from_the_metrics_table() {
@@ -131,9 +133,9 @@ fn two_nodes_in_one_process_have_separate_metrics() {
 fn a_request_is_counted_by_route_template_and_status() {
     let metrics = Metrics::new();
     let endpoints = metrics.endpoints([KEY].into_iter());
-    endpoints.find("GET", "/v1/kv/{key}").record_response(200, Duration::from_millis(3), None);
-    endpoints.find("GET", "/v1/kv/{key}").record_response(418, Duration::from_millis(3), None);
-    endpoints.find("BREW", "/coffee/secret").record_response(405, Duration::from_millis(3), None);
+    endpoints.find("GET", "/v1/kv/{key}").record_response(200, false);
+    endpoints.find("GET", "/v1/kv/{key}").record_response(418, false);
+    endpoints.find("BREW", "/coffee/secret").record_response(405, false);
     let text = metrics.render();
     let line = |method, route, code| {
         let labels = format!("method=\"{method}\",route=\"{route}\",code=\"{code}\"");
@@ -143,12 +145,6 @@ fn a_request_is_counted_by_route_template_and_status() {
     assert!(text.contains(&line("GET", "/v1/kv/{key}", 418)), "{text}");
     assert!(text.contains(&line("other", "other", 405)), "{text}");
     assert!(!text.contains("coffee"));
-    let labels = "method=\"GET\",route=\"/v1/kv/{key}\"";
-    let bucket = |le: &str, count| {
-        format!("bitacora_http_request_duration_seconds_bucket{{{labels},le=\"{le}\"}} {count}\n")
-    };
-    assert!(text.contains(&bucket("0.0025", 0)), "{text}");
-    assert!(text.contains(&bucket("0.005", 2)), "{text}");
 }
 
 #[test]
@@ -176,21 +172,15 @@ fn peer_metrics_are_exported_only_by_the_leader_m5() {
 }
 
 #[test]
-fn each_route_has_its_histogram_and_unknown_ones_share_one() {
+fn probes_and_forwarded_requests_are_not_counted_as_requests_of_clients() {
     let metrics = Metrics::new();
     let endpoints = metrics.endpoints([KEY, LIVEZ].into_iter());
-    for route in ["/livez", "/no/such/route", "/v1/kv/{key}"] {
-        endpoints.find("GET", route).record_response(200, Duration::from_millis(3), None);
-    }
+    endpoints.find("GET", "/livez").record_response(200, false);
+    endpoints.find("GET", "/v1/kv/{key}").record_response(200, true);
     let text = metrics.render();
-    let count = |method, route, count| {
-        let labels = format!("method=\"{method}\",route=\"{route}\"");
-        format!("bitacora_http_request_duration_seconds_count{{{labels}}} {count}\n")
-    };
-    assert!(text.contains(&count("other", "other", 1)), "{text}");
-    assert!(text.contains(&count("GET", "/v1/kv/{key}", 1)), "{text}");
-    assert!(text.contains(&count("GET", "/livez", 1)), "{text}");
-    assert!(text.contains("http_requests_total{method=\"GET\",route=\"/livez\",code=\"200\"} 1"));
+    let count = |name| text.lines().filter(|it| it.starts_with(name) && it.ends_with(" 1")).count();
+    assert_eq!(count("bitacora_http_requests_total"), 0);
+    assert_eq!(count("bitacora_http_internal_requests_total"), 2);
 }
 
 #[test]
@@ -219,7 +209,6 @@ fn nothing_is_lost_when_threads_record_in_the_same_series_during_scrapes_me1() {
     let record = |micros| {
         for _ in 0..20_000 {
             metrics.wal.fsync_duration.observe(Duration::from_micros(micros));
-            metrics.wal.batch_entries.observe_count(4);
             metrics.api.http_in_flight.increment();
         }
     };
@@ -238,7 +227,6 @@ fn nothing_is_lost_when_threads_record_in_the_same_series_during_scrapes_me1() {
         "bitacora_wal_fsync_duration_seconds_bucket{le=\"0.00005\"} 20000",
         "bitacora_wal_fsync_duration_seconds_bucket{le=\"+Inf\"} 80000",
         "bitacora_wal_fsync_duration_seconds_count 80000",
-        "bitacora_wal_batch_entries_bucket{le=\"4\"} 80000",
         "bitacora_http_requests_in_flight 80000",
     ] {
         assert!(text.contains(&format!("\n{line}\n")), "{line}\n{text}");

@@ -90,7 +90,6 @@ impl Node {
         let (recovered, metrics) = (&opened.recovered, &self.metrics.wal);
         metrics.segments.set(recovered.segments as u64);
         metrics.recovery_duration.set_duration(recovered.duration);
-        metrics.recovered_entries.set(recovered.entries);
         metrics.torn_tail.set_bool(recovered.torn.is_some());
         tracing::info!(
             event = "log_opened",

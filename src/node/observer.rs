@@ -17,18 +17,14 @@ pub(super) struct LogObserver {
 
 impl bitacora_wal::Observer for LogObserver {
     fn synced(&self, synced: bitacora_wal::SyncEvent) {
-        self.metrics.wal.append_duration.observe(synced.write);
-        self.metrics.wal.append_entries.add(synced.entries as u64);
         self.metrics.wal.fsync_duration.observe(synced.sync);
         self.metrics.vitals.syncs.add(self.clock.monotonic(), synced.sync);
-        self.metrics.wal.batch_entries.observe_count(synced.entries as u64);
         self.metrics.wal.append_bytes.add(synced.bytes);
         self.spans.record_sync(&synced);
     }
 
     fn rolled(&self, _segment: u64) {
         self.health.set_full(false);
-        self.metrics.wal.segments_rolled.increment();
         self.metrics.wal.segments.increment();
     }
 

@@ -15,7 +15,6 @@ use bitacora_os::process;
 use bitacora_tasks::{OnError, TaskFailure, Tasks, Worker};
 use bitacora_telemetry::Metrics;
 use bitacora_telemetry::metrics::StorageComponent;
-use tokio::runtime::Handle;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{LOG_DIR, quarantine};
@@ -83,8 +82,6 @@ async fn run_sampler(tasks: Tasks, sampler: ResourceSampler) -> Result<(), Infal
     let sampler = Arc::new(sampler);
     loop {
         let started = Instant::now();
-        let alive = Handle::current().metrics().num_alive_tasks();
-        sampler.metrics.machine.alive_tasks.set(alive as u64);
         let now = sampler.clone();
         // `tasks` logs a panic, and the next measurement may succeed.
         let _ = tasks.spawn_blocking("metrics-look", move || now.sample()).await;

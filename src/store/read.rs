@@ -433,7 +433,6 @@ impl Store {
                 StoreError::Internal { reason: error.to_string() }
             }
         })?;
-        self.inner.metrics.api.log_entries_served.add(entries.len() as u64);
         let next = entries.last().map_or(from, |entry| entry.position.index.next());
         Ok(LogPage { entries, next })
     }

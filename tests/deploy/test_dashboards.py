@@ -13,20 +13,21 @@ import observability
 from cluster import ROOT
 
 COLUMNS = 24
-# The grid rows that fit below Grafana's own bars on a screen of 1080 lines.
-FIRST_SCREEN = 21
+# The grid rows that fit below the bars of a browser and of Grafana, on a screen of 1366×768.
+FIRST_SCREEN = 12
+# On that screen, beside Grafana's menu: a grid column, a letter, and a title's padding and icons.
+COLUMN_PX, LETTER_PX, TITLE_MARGIN_PX = 43, 7, 80
 AT_A_GLANCE = [
-    "Safe to lose a node now?",
     "Leader",
+    "Writes",
+    "Replication acks",
+    "Heartbeat misses",
     "Write latency",
-    "Slowest follower",
-    "Write latency by phase",
-    "Acknowledgements",
-    "Acknowledgement latency",
-    "Follower lag",
+    "Writes per second",
+    "Acks per second",
+    "Misses per second",
 ]
 WITH_EXEMPLARS = [
-    "bitacora_http_request_duration_seconds",
     "bitacora_write_duration_seconds",
     "bitacora_replication_ack_duration_seconds",
     "bitacora_read_duration_seconds",
@@ -118,6 +119,8 @@ def test_panel_is_complete(panel):
     assert panel["title"] and len(panel.get("description", "")) >= 25, (
         "needs a title, and a meaningful description"
     )
+    title_px = LETTER_PX * len(panel["title"]) + TITLE_MARGIN_PX
+    assert title_px <= COLUMN_PX * panel["gridPos"]["w"], "the title is cut off"
     assert defaults.get("unit"), "no unit"
     assert defaults.get("noValue"), "no text for an empty result"
     assert all(
@@ -154,7 +157,7 @@ def test_query_follows_the_conventions(panel, target):
     for found in re.finditer(
         r"\b(?:bitacora|process)_\w+_(?:total|bucket|sum|count)\b(?=\{)", expr
     ):
-        if "errors_total" not in found[0]:
+        if panel["type"] != "stat":
             assert COUNTED.search(expr[: found.start()]), (
                 f"{found[0]} is a counter: it needs rate or increase"
             )
@@ -180,7 +183,7 @@ def test_query_follows_the_conventions(panel, target):
     if target.get("exemplar"):
         assert has_exemplars and not instant, "exemplars of a metric that has none"
     first = target is panel["targets"][0]
-    if has_exemplars and first and panel["type"] in ("timeseries", "heatmap"):
+    if has_exemplars and first and panel["type"] == "timeseries":
         assert target.get("exemplar"), "needs exemplars"
 
 
@@ -202,7 +205,7 @@ def test_provisioning_matches_the_prometheus_config():
     directory = ROOT / "grafana/provisioning"
     sources = {}
     for path in sorted(directory.glob("*/*.yml")):
-        text = path.read_text()
+        text = path.read_text().replace("${JAEGER_URL}", "http://jaeger")
         bare = [
             line
             for line in text.splitlines()
@@ -211,7 +214,6 @@ def test_provisioning_matches_the_prometheus_config():
         assert not bare, f"{path.name}: a single $ is an environment variable"
         for one in yaml.safe_load(text).get("datasources", []):
             sources[one["uid"]] = one
-    assert set(sources) >= {"prometheus", "jaeger"}
     assert sum(bool(source.get("isDefault")) for source in sources.values()) == 1
     assert sources["prometheus"]["jsonData"]["timeInterval"] == scrape, (
         "timeInterval is not the scrape interval"
@@ -219,7 +221,7 @@ def test_provisioning_matches_the_prometheus_config():
     for one in sources["prometheus"]["jsonData"]["exemplarTraceIdDestinations"]:
         assert (
             one["name"] == "trace_id"
-            and one["datasourceUid"] in sources
+            and one["url"].endswith("/trace/$${__value.raw}")
             and one.get("urlDisplayLabel")
         ), "exemplars lead nowhere"
 

@@ -43,7 +43,6 @@ VARIABLES = {
     "$instance": ".+",
 }
 EXEMPLARS = [
-    "bitacora_http_request_duration_seconds",
     "bitacora_write_duration_seconds",
     "bitacora_replication_ack_duration_seconds",
     "bitacora_read_duration_seconds",
@@ -60,12 +59,9 @@ SETTINGS = {
 }
 # Queries without data in a successful run, and the reason. Key: panel title and query letter.
 EMPTY = {
-    "WAL errors A": "no disk fails here",
     "Time without a leader B": "an election is shorter than the time between two scrapes",
-    "Forwarded requests B": "only if a request was on its way to the leader that was killed",
     "annotation Critical alert": "the cluster is never degraded for long enough",
     "Heartbeats missed or sent late B": "only if a leader was stalled for some heartbeats and stayed leader",
-    "Log truncations A": "only if the killed leader had entries that nobody else had",
     "Tenants over their share A": "nothing is scarce here; tests/nodes/tenants.rs checks the counter",
     "Telemetry exported and dropped B": "the collector keeps up",
     "Telemetry exported and dropped C": "standard error is a file",
@@ -487,6 +483,7 @@ def test_scrape_is_fast(prometheus, recording, node):
         f"at most {samples:.0f} samples per scrape; duration: min {1000 * fastest:.1f} ms, "
         f"median {1000 * median:.1f} ms, max {1000 * slowest:.1f} ms"
     )
+    assert samples < 1000, "prometheus.yml says so"
     # The others may have waited for a busy machine.
     assert fastest <= SCRAPE_DURATION_MAX_S
 

@@ -280,11 +280,12 @@ fn doctor_falls_back_to_the_heartbeat_of_an_older_version() {
 fn the_root_endpoint_links_to_existing_routes() {
     let cluster = Cluster::start(1, &[]);
     let links = cluster.nodes[0].send(&get("/")).expect_status(200).field("links");
-    for name in ["doctor", "node", "members", "faults"] {
-        let route = links[name].as_str().unwrap_or_else(|| panic!("{name}: {links}"));
-        // Fault injection is disabled, so its route returns 403.
-        let expected = if name == "faults" { 403 } else { 200 };
-        cluster.nodes[0].send(&get(route)).expect_status(expected);
+    for name in ["write", "replicate", "heartbeat", "metrics"] {
+        assert_eq!(links[name], format!("/{name}"));
+    }
+    for (name, route) in links.as_object().unwrap() {
+        let expected = if ["write", "replicate"].contains(&name.as_str()) { 405 } else { 200 };
+        cluster.nodes[0].send(&get(route.as_str().unwrap())).expect_status(expected);
     }
 }
 

@@ -14,7 +14,7 @@ fn inject(node: &Node, fault: &Json) {
 }
 
 fn requests(node: &Node, route: &str) -> f64 {
-    node.metric("bitacora_http_requests_total", &format!("route=\"{route}\""))
+    node.metric("bitacora_http_internal_requests_total", &format!("route=\"{route}\""))
 }
 
 fn add_learner(cluster: &mut Cluster) -> usize {

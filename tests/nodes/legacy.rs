@@ -362,7 +362,7 @@ fn the_journals_have_each_write_once_and_agree_after_kills_jo1_jo2() {
     }
     cluster.nodes[0].send(&delete("/v1/kv/k0-0")).expect_status(200);
     cluster.nodes[0].send(&put("/v1/kv/end", "v")).expect_status(200);
-    expected.extend([serde_json::json!({"k0-0": null}), serde_json::json!({"end": "v"})]);
+    expected.extend([serde_json::json!({}), serde_json::json!({"end": "v"})]);
     for name in ["registro_node_1.log", "registro_node_2.log", "registro_node_3.log"] {
         let lines = journal_up_to(&cluster, name, "end");
         assert_eq!(lines.iter().map(|line| line["data"].clone()).collect::<Vec<_>>(), expected);

@@ -6,7 +6,8 @@ import { promisify } from 'node:util';
 import { openChromium } from './chromium.mjs';
 import { dashboardNames, DASHBOARDS, serve } from './serve.mjs';
 
-const WIDTH = 1600;
+const WIDTH = 1366;
+const SCREEN_HEIGHT = 768;
 const PATIENCE_MS = 60_000;
 const run = promisify(execFile);
 
@@ -75,7 +76,8 @@ async function open(page, url) {
 
 async function shoot(page, url, file) {
     await size(page, 3000);
-    const { height, findings } = await open(page, url);
+    const { height: whole, findings } = await open(page, url);
+    const height = process.env.FIRST_SCREEN ? SCREEN_HEIGHT : whole;
     await size(page, height);
     const { data } = await page('Page.captureScreenshot', { format: 'png' });
     await writeFile(file, Buffer.from(data, 'base64'));
@@ -83,7 +85,9 @@ async function shoot(page, url, file) {
     return { height, findings };
 }
 
-const names = await dashboardNames(dashboards).catch(() => []);
+const names = process.env.FIRST_SCREEN
+    ? [process.env.FIRST_SCREEN]
+    : await dashboardNames(dashboards).catch(() => []);
 if (names.length === 0) {
     console.error(`no dashboards in ${dashboards}`);
     process.exit(2);

@@ -101,7 +101,7 @@ fn format_history(history: &History) -> String {
             from => format!("no changes since index {from}; older ones are not retained"),
         });
         let from = history.complete_from;
-        lines.push(format!("for a prefix, run `bitacora watch --prefix PREFIX --from {from}`"));
+        lines.push(format!("for a prefix, run `bitacora watch PREFIX --from {from}`"));
     }
     lines.join("\n")
 }

@@ -81,10 +81,6 @@ impl Consensus {
         state.history_size.set(view.history_bytes());
         state.history_start.set(view.history_start_unix_ms().unwrap_or_default() / 1000);
         state.size.set(self.raft.state_bytes());
-        let incoming = self.raft.incoming_snapshot().unwrap_or_default();
-        state.incoming_size.set(incoming.total);
-        state.incoming_received.set(incoming.received);
-        state.incoming_decoded.set(incoming.decoded);
         self.update_peer_metrics(status, now, floor);
     }
 
@@ -113,7 +109,6 @@ impl Consensus {
             let age = behind.since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
             peer.match_index.set(index(member.matched));
             peer.lag_entries.set(index(status.last).saturating_sub(index(at_least)));
-            peer.lag_bytes.set(behind.bytes);
             peer.lag_seconds.set_duration(age);
             let snapshot = followers.snapshot_progress(member.node).unwrap_or_default();
             peer.snapshot_size.set(snapshot.total);
@@ -186,7 +181,6 @@ impl Monitor {
             raft.elections.increment(ElectionResult::Lost);
         }
         if self.leader_term.is_some() && self.leader_term != leads {
-            raft.stepdowns.increment();
             raft.leader_start.set(0);
         }
         if leads.is_some() && self.leader_term != leads {

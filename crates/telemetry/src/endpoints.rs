@@ -1,19 +1,13 @@
-//! Counts and times the requests of each endpoint of the HTTP server.
+//! Counts the requests of each endpoint of the HTTP server.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use bitacora_os::lock;
 
-use super::context::Exemplar;
 use super::handles::Metrics;
-use super::metrics::{HTTP_REQUEST_DURATION, HTTP_REQUESTS};
-use super::recorder::{Counter, Histogram, Recorder, Series};
-
-/// The metrics for these status codes exist from the start. The metric for another code is created
-/// with the first response that has it.
-const PREREGISTERED_CODES: [u16; 4] = [200, 500, 503, 504];
+use super::metrics::{HTTP_INTERNAL_REQUESTS, HTTP_REQUESTS};
+use super::recorder::{Counter, Recorder, Series};
 
 /// How the requests of an endpoint are counted and traced. `api` has the table of all endpoints.
 #[derive(Debug, Clone, Copy)]
@@ -24,10 +18,13 @@ pub struct EndpointInfo {
     pub route: &'static str,
     /// Whether a trace may begin here.
     pub is_traced: bool,
+    /// Whether it is for other nodes, scrapes or probes.
+    pub is_internal: bool,
 }
 
 /// Stands for all requests that match no endpoint.
-const OTHER: EndpointInfo = EndpointInfo { method: "other", route: "other", is_traced: false };
+const OTHER: EndpointInfo =
+    EndpointInfo { method: "other", route: "other", is_traced: false, is_internal: false };
 
 /// The metrics of all endpoints.
 pub struct Endpoints {
@@ -39,9 +36,8 @@ pub struct Endpoints {
 pub struct EndpointMetrics {
     /// The endpoint.
     pub endpoint: EndpointInfo,
-    duration: Histogram,
-    /// By status code. The counter of a rare code is created with its first response.
-    codes: Mutex<BTreeMap<u16, Counter>>,
+    /// By status code, and by whether the request is internal. Only that for 200 exists at first.
+    codes: Mutex<BTreeMap<(u16, bool), Counter>>,
     recorder: Arc<Recorder>,
 }
 
@@ -65,28 +61,23 @@ impl Endpoints {
 
 impl EndpointMetrics {
     fn new(recorder: &Arc<Recorder>, endpoint: EndpointInfo) -> Self {
-        let labels = [("method", endpoint.method), ("route", endpoint.route)];
-        let duration = Histogram::new(recorder, &HTTP_REQUEST_DURATION, &labels);
-        let metrics =
-            Self { endpoint, duration, codes: Mutex::default(), recorder: recorder.clone() };
-        for code in PREREGISTERED_CODES {
-            metrics.count(code, 0);
-        }
+        let metrics = Self { endpoint, codes: Mutex::default(), recorder: recorder.clone() };
+        metrics.count(200, endpoint.is_internal, 0);
         metrics
     }
 
-    fn count(&self, code: u16, amount: u64) {
+    fn count(&self, code: u16, is_internal: bool, amount: u64) {
         let counter = || {
             let (code, EndpointInfo { method, route, .. }) = (code.to_string(), self.endpoint);
             let labels = [("method", method), ("route", route), ("code", &code)];
-            Counter::new(&self.recorder, &HTTP_REQUESTS, &labels)
+            let metric = if is_internal { &HTTP_INTERNAL_REQUESTS } else { &HTTP_REQUESTS };
+            Counter::new(&self.recorder, metric, &labels)
         };
-        lock(&self.codes).entry(code).or_insert_with(counter).add(amount);
+        lock(&self.codes).entry((code, is_internal)).or_insert_with(counter).add(amount);
     }
 
-    /// Records the status code and the latency of a response.
-    pub fn record_response(&self, code: u16, elapsed: Duration, exemplar: Option<Exemplar>) {
-        self.duration.observe_with_exemplar(elapsed, exemplar);
-        self.count(code, 1);
+    /// Counts a response. A request that another node has forwarded is internal.
+    pub fn record_response(&self, code: u16, is_forwarded: bool) {
+        self.count(code, is_forwarded || self.endpoint.is_internal, 1);
     }
 }

@@ -53,10 +53,6 @@ label! { /// The role of a node.
 } }
 label! { /// The result of an election for a candidate.
 "result" ElectionResult { Won = "won", Lost = "lost", } }
-label! { /// The kind of request from a candidate.
-"kind" VoteKind { PreVote = "pre_vote", Vote = "vote", } }
-label! { /// The response to a candidate.
-"result" VoteResult { Granted = "granted", Rejected = "rejected", } }
 label! { /// The response of this follower to entries.
 "result" AppendResult {
     Success = "success", Conflict = "conflict", HigherVote = "higher_vote", Error = "error",

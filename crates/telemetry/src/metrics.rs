@@ -83,10 +83,10 @@ macro_rules! table {
 table! {
     rows {
         HTTP_REQUESTS: Counter ["method" "route" "code"] = "bitacora_http_requests_total"
-            "Completed HTTP requests, by route and status code.";
-        HTTP_REQUEST_DURATION: Histogram(Net) ["method" "route"]
-            = "bitacora_http_request_duration_seconds"
-            "Time from the request headers to the response headers.";
+            "Completed HTTP requests of clients, by route and status code.";
+        HTTP_INTERNAL_REQUESTS: Counter ["method" "route" "code"]
+            = "bitacora_http_internal_requests_total"
+            "The same for messages and forwarded requests of other nodes, scrapes and probes.";
         ADMISSION_SHED: Counter ["resource" "tenant"] = "bitacora_admission_shed_total"
             "Requests refused or delayed, and connections closed, because a tenant exceeded its \
              share of `memory`, `sockets`, `work` or `scans`. `tenant` is `token:NAME`, \
@@ -108,14 +108,12 @@ table! {
         http_sent: Counter [] = "bitacora_http_sent_bytes_total"
             "Bytes sent on connections that clients and other nodes have opened.";
         writes: Counter [WriteOp WriteResult] = "bitacora_writes_total"
-            "Writes by operation and result, counted on the leader that processed them.";
+            "Writes by operation and result, counted on the node that the client contacted.";
         write_duration: Histogram(Net) [WriteOp] = "bitacora_write_duration_seconds"
-            "Time from receiving a write to its result, on the leader that processed it.";
+            "Time from receiving a write to its result, on the node that the client contacted.";
         write_phases: Histogram(Disk) [WritePhase] = "bitacora_write_phase_duration_seconds"
             "Time of each phase of a write. The phases follow each other; together they are the \
              whole write except the parsing of its request. Shows why writes are slow.";
-        write_bytes: Counter [] = "bitacora_write_bytes_total"
-            "Size of the bodies of acknowledged writes, on the leader that processed them.";
         proposals_pending: Gauge [] = "bitacora_proposals_pending"
             "Writes in progress, including those that wait for admission or are forwarded to the \
              leader. A group of lines of a stream counts as one.";
@@ -133,8 +131,6 @@ table! {
             "Maximum age of the state that a stale read has returned.";
         log_tails: Gauge [] = "bitacora_log_tails"
             "Clients that follow the log or watch keys.";
-        log_entries_served: Counter [] = "bitacora_log_entries_served_total"
-            "Entries read for clients of the log. Clients that follow it share them.";
         peer_messages_refused: Counter [RefusedReason] = "bitacora_peer_messages_refused_total"
             "Messages from other nodes that were refused: sent to the wrong node or cluster, or \
              malformed.";
@@ -168,10 +164,6 @@ table! {
              not count.";
         elections: Counter [ElectionResult] = "bitacora_raft_elections_total"
             "Elections in which this node was a candidate, by result.";
-        votes: Counter [VoteKind VoteResult] = "bitacora_raft_votes_total"
-            "Responses of this node to vote requests.";
-        stepdowns: Counter [] = "bitacora_raft_stepdowns_total"
-            "Number of times that this node stopped being the leader.";
         transfers: Counter [OkOrError] = "bitacora_raft_leadership_transfers_total"
             "Leadership transfers that this node attempted.";
         leaderless: Gauge [] = "bitacora_raft_leaderless_seconds"
@@ -192,8 +184,6 @@ table! {
             "Last index in this node's log.";
         snapshot_index: Gauge [] = "bitacora_raft_snapshot_index"
             "Last index contained in this node's newest snapshot.";
-        quorum_duration: Histogram(Net) [] = "bitacora_replication_quorum_duration_seconds"
-            "Time from appending a write to the leader's log until a majority has it on disk.";
         heartbeat_send_delays: Counter [] = "bitacora_heartbeat_send_delays_total"
             "Number of times that this leader sent no heartbeat for more than two intervals. If it \
              increases, the leader itself is too slow.";
@@ -212,20 +202,14 @@ table! {
              failed.";
         ack_duration: Histogram(Net) ["peer"] = "bitacora_replication_ack_duration_seconds"
             "Time from sending entries to a follower until it acknowledges them as durable.";
-        entries: Counter ["peer"] = "bitacora_replication_entries_total"
-            "Entries delivered to a follower, including retransmissions.";
-        bytes: Counter ["peer"] = "bitacora_replication_bytes_total"
-            "Size of the append requests to a follower, including those without entries.";
-        inflight: Gauge ["peer"] = "bitacora_replication_inflight_requests"
-            "Append requests with entries that are in flight to a follower.";
+        acked_entries: Counter ["peer"] = "bitacora_replication_acked_entries_total"
+            "Entries that a follower has acknowledged as durable. One acknowledgement may cover \
+             many entries.";
         match_index: Gauge ["peer"] = "bitacora_replication_match_index"
             "Last index that is known to be on a follower's disk.";
         lag_entries: Gauge ["peer"] = "bitacora_replication_lag_entries"
             "Entries that a follower has not acknowledged yet. Until its first response to a new \
              leader, only the newest entries count.";
-        lag_bytes: Gauge ["peer"] = "bitacora_replication_lag_bytes"
-            "Size of the entries that a follower has not acknowledged yet. Entries from before the \
-             start of this process are not included.";
         lag_seconds: Gauge ["peer"] = "bitacora_replication_lag_seconds"
             "Age of the oldest entry that a follower has not acknowledged yet. If it keeps \
              growing, the follower cannot keep up.";
@@ -236,9 +220,6 @@ table! {
         snapshot_decoded: Gauge ["peer"] = "bitacora_replication_snapshot_decoded_bytes"
             "Bytes that a follower has decoded of the snapshot that is being sent to it. Decoding \
              starts when it has received all of it.";
-        last_ack: Gauge ["peer"] = "bitacora_replication_last_ack_timestamp_seconds"
-            "Unix time at which a follower last acknowledged entries; 0 if it has not since this \
-             node became the leader.";
         heartbeats_sent: Counter ["peer"] = "bitacora_heartbeats_sent_total"
             "Heartbeats sent to a follower.";
         heartbeat_misses: Counter ["peer" MissReason] = "bitacora_heartbeat_misses_total"
@@ -261,8 +242,6 @@ table! {
             "Heartbeats from the leader that did not arrive in time. Not counted on the leader.";
         heartbeat_gap: Histogram(Net) [] = "bitacora_leader_heartbeat_gap_seconds"
             "Time between two heartbeats from the leader.";
-        last_heartbeat: Gauge [] = "bitacora_leader_last_heartbeat_timestamp_seconds"
-            "Unix time of the last heartbeat from a leader; 0 if there was none yet.";
         heartbeat_interval: Gauge [] = "bitacora_config_heartbeat_interval_seconds"
             "Value of the option `heartbeat_interval_ms`, in seconds.";
         election_timeout_min: Gauge [] = "bitacora_config_election_timeout_min_seconds"
@@ -274,26 +253,16 @@ table! {
     WalMetrics {
         fsync_duration: Histogram(Disk) [] = "bitacora_wal_fsync_duration_seconds"
             "Duration of one fdatasync of the log. It is high if the disk is slow or shared.";
-        append_duration: Histogram(Disk) [] = "bitacora_wal_append_duration_seconds"
-            "Duration of one write to the log, without the fdatasync.";
-        batch_entries: Histogram(Size) [] = "bitacora_wal_batch_entries"
-            "Number of entries that one fdatasync made durable.";
         append_bytes: Counter [] = "bitacora_wal_append_bytes_total"
             "Bytes written to the log.";
-        append_entries: Counter [] = "bitacora_wal_append_entries_total"
-            "Entries made durable in the log.";
         errors: Counter [] = "bitacora_wal_errors_total"
             "Failed writes and syncs of the log. The first one stops the node.";
         segments: Gauge [] = "bitacora_wal_segments"
             "Log segments that contain entries.";
-        segments_rolled: Counter [] = "bitacora_wal_segments_rolled_total"
-            "Number of times that a log segment was full and the next one was started.";
         segments_retired: Counter [] = "bitacora_wal_segments_retired_total"
             "Log segments that were removed or recycled after their entries were purged.";
         recovery_duration: Gauge [] = "bitacora_wal_recovery_duration_seconds"
             "Duration of log recovery at the last start.";
-        recovered_entries: Gauge [] = "bitacora_wal_recovered_entries"
-            "Number of entries that the last start read from the log.";
         torn_tail: Gauge [] = "bitacora_wal_torn_tail"
             "1 if the last start truncated a torn write at the end of the log, otherwise 0. \
              This can happen after a crash.";
@@ -334,13 +303,6 @@ table! {
              or has found in `backup_dir`; 0 if there was none since its start.";
         snapshot_sent_bytes: Counter [] = "bitacora_snapshot_sent_bytes_total"
             "Bytes of snapshots that followers have received from this node.";
-        incoming_size: Gauge [] = "bitacora_snapshot_incoming_size_bytes"
-            "Size of the snapshot that this node is receiving; 0 if there is none.";
-        incoming_received: Gauge [] = "bitacora_snapshot_incoming_received_bytes"
-            "Bytes that this node has received of the snapshot that is being sent to it.";
-        incoming_decoded: Gauge [] = "bitacora_snapshot_incoming_decoded_bytes"
-            "Bytes that this node has decoded of the snapshot that is being sent to it. Decoding \
-             starts when it has received all of it.";
     }
     /// The disk, the runtime and the process.
     MachineMetrics {
@@ -372,8 +334,6 @@ table! {
         loop_lag: Histogram(Disk) [] = "bitacora_runtime_loop_lag_seconds"
             "Event loop lag of the main thread and the client threads. Up to 1 ms is normal. \
              More means that a thread is busy or does not get the CPU.";
-        alive_tasks: Gauge [] = "bitacora_runtime_alive_tasks"
-            "Number of tasks on the main thread.";
         cpu: SecondsCounter [] = "process_cpu_seconds_total"
             "CPU time used by the process.";
         open_fds: Gauge [] = "process_open_fds"
@@ -429,7 +389,7 @@ pub fn reference_markdown() -> String {
          <!-- Generated from crates/telemetry/src/metrics.rs by:\n\
          UPDATE_GENERATED=1 cargo test --test telemetry -->\n\n\
          `GET /metrics` returns the Prometheus text format. All series exist from the start with\n\
-         the value 0, except those for rare values of `code`. Series with the label `peer` show\n\
+         the value 0, except those for a `code` other than 200. Series with the label `peer` show\n\
          the leader's view of its followers, and exist only on the leader.\n\n\
          | metric | kind | labels | meaning |\n|---|---|---|---|\n",
     );
@@ -444,7 +404,7 @@ pub fn reference_markdown() -> String {
         let _ = writeln!(out, "| `{name}` | {kind} | {labels} | {help} |");
     }
     out.push_str("\n## Buckets\n\n");
-    for buckets in [Buckets::Disk, Buckets::Net, Buckets::Size, Buckets::Long] {
+    for buckets in [Buckets::Disk, Buckets::Net, Buckets::Long] {
         let bounds: Vec<_> = buckets.bounds().iter().map(f64::to_string).collect();
         let _ = writeln!(out, "- {buckets:?}: {}", bounds.join(", "));
     }

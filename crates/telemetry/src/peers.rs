@@ -51,12 +51,11 @@ impl Metrics {
 }
 
 impl PeerMetrics {
-    /// Resets the values that are only valid while this node leads. `inflight` is not reset,
-    /// because it is decremented when a response arrives.
+    /// Resets the values that are only valid while this node leads.
     fn reset_gauges(&self) {
-        let lag = [&self.match_index, &self.lag_entries, &self.lag_bytes, &self.lag_seconds];
+        let lag = [&self.match_index, &self.lag_entries, &self.lag_seconds];
         let snapshot = [&self.snapshot_size, &self.snapshot_received, &self.snapshot_decoded];
-        for gauge in lag.into_iter().chain(snapshot).chain([&self.last_ack]) {
+        for gauge in lag.into_iter().chain(snapshot) {
             gauge.set(0);
         }
     }

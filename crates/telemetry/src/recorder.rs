@@ -52,8 +52,6 @@ pub enum Buckets {
     Disk,
     /// Seconds, for network operations and whole requests.
     Net,
-    /// Counts, such as batch sizes.
-    Size,
     /// Seconds, for long operations.
     Long,
 }
@@ -70,7 +68,6 @@ impl Buckets {
                 0.000_05, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.15,
                 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
             ],
-            Self::Size => &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0],
             Self::Long => &[0.001, 0.01, 0.05, 0.1, 0.25, 1.0, 2.5, 10.0, 60.0],
         }
     }
@@ -283,12 +280,6 @@ impl Histogram {
         if let Some(exemplar) = exemplar {
             self.exemplars.record(duration.as_secs_f64(), exemplar);
         }
-    }
-
-    /// Records a number.
-    #[expect(clippy::cast_precision_loss, reason = "buckets do not need this precision")]
-    pub fn observe_count(&self, count: u64) {
-        self.inner.record(count as f64);
     }
 }
 

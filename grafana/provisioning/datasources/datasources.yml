@@ -17,34 +17,11 @@ datasources:
       timeInterval: 5s
       prometheusType: Prometheus
       manageAlerts: false
-      # Exemplars on latency graphs link to their traces.
+      # Exemplars on latency graphs link to Jaeger's own UI, because viewers cannot use Explore.
       exemplarTraceIdDestinations:
         - name: trace_id
-          datasourceUid: jaeger
+          url: ${JAEGER_URL}/trace/$${__value.raw}
           urlDisplayLabel: View trace
-
-  - name: Jaeger
-    uid: jaeger
-    type: jaeger
-    access: proxy
-    url: http://jaeger:16686
-    editable: false
-    jsonData:
-      nodeGraph:
-        enabled: true
-      # Links a span to the metrics of its node at that time.
-      tracesToMetrics:
-        datasourceUid: prometheus
-        spanStartTimeShift: -5m
-        spanEndTimeShift: 5m
-        tags:
-          - key: service.instance.id
-            value: instance
-        queries:
-          - name: WAL fsync latency on this node, p99
-            query: histogram_quantile(0.99, sum by (le) (rate(bitacora_wal_fsync_duration_seconds_bucket{$$__tags}[1m])))
-          - name: Event loop lag on this node, p99
-            query: histogram_quantile(0.99, sum by (le) (rate(bitacora_runtime_loop_lag_seconds_bucket{$$__tags}[1m])))
 
   - name: Alertmanager
     uid: alertmanager

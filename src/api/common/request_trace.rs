@@ -12,7 +12,7 @@ use axum::response::Response;
 use bitacora_peer::Rpc;
 use bitacora_telemetry::endpoints::EndpointInfo;
 use bitacora_telemetry::traces::{TraceId, request_span};
-use bitacora_telemetry::{Exemplar, Span, TraceContext, Traces};
+use bitacora_telemetry::{Span, TraceContext, Traces};
 use bitacora_types::whole_ms;
 
 use super::names::{ERROR_CODE, FORWARDED_BY, TRACEPARENT};
@@ -76,11 +76,6 @@ impl RequestTrace {
             request.extensions_mut().insert(context);
         }
         Self { span, recorded, context, is_finished: false }
-    }
-
-    /// Like [`Traces::exemplar`].
-    pub(crate) fn exemplar(&self, traces: &Traces) -> Option<Exemplar> {
-        traces.exemplar(self.recorded.context())
     }
 
     /// Ends the span. Returns the id of the trace, if the request has one.

@@ -34,9 +34,7 @@ pub(crate) async fn submit(
     let retry = if id.is_some() { Retry::IdempotentWrite } else { routing.retry };
     let written = propose(app, command, options, &Routing { redirect, retry, ..routing }).await;
     let written = written.map_err(|error| error.with_status_link(id));
-    let receipt = written.inspect_err(|error| log_failure(app, command, error.code()))?;
-    app.metrics.api.write_bytes.add(bytes as u64);
-    Ok(receipt)
+    written.inspect_err(|error| log_failure(app, command, error.code()))
 }
 
 /// Has the leader propose a command, whether it is this node or another one.

@@ -103,7 +103,8 @@ impl Endpoint {
         handler: Handler,
         summary: Str,
     ) -> Self {
-        let observed = EndpointInfo { method: name, route: path, is_traced: false };
+        let observed =
+            EndpointInfo { method: name, route: path, is_traced: false, is_internal: false };
         Self {
             method,
             path,

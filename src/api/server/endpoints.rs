@@ -503,7 +503,12 @@ pub fn openapi_document() -> Json {
 
 /// All endpoints for metrics and traces, with those for messages between nodes.
 pub fn observed_endpoints() -> impl Iterator<Item = EndpointInfo> {
-    let message = |route| EndpointInfo { method: "POST", route, is_traced: false };
+    let message =
+        |route| EndpointInfo { method: "POST", route, is_traced: false, is_internal: true };
     let messages = Rpc::ALL.into_iter().map(Rpc::path).chain([PROPOSE_PATH]).map(message);
-    ENDPOINTS.iter().map(|endpoint| endpoint.observed).chain(messages)
+    let mark = |it: &Endpoint| EndpointInfo {
+        is_internal: ["/metrics", "/livez", "/readyz", "/health"].contains(&it.path),
+        ..it.observed
+    };
+    ENDPOINTS.iter().map(mark).chain(messages)
 }

@@ -29,7 +29,9 @@ use crate::api::common::auth::access::Permission::{Authenticated, Public};
 use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
-use crate::api::common::names::{ERROR_CODE, ETCD_PREFIX, KV_PREFIX, PROPOSE_PATH, TERM};
+use crate::api::common::names::{
+    ERROR_CODE, ETCD_PREFIX, FORWARDED_BY, KV_PREFIX, PROPOSE_PATH, TERM,
+};
 use crate::api::common::on_drop::OnDrop;
 use crate::api::common::request_trace::RequestTrace;
 use crate::api::common::{body, forward, params};
@@ -170,7 +172,7 @@ async fn method_not_allowed(method: Method, uri: Uri) -> ApiError {
     ApiError::new(ErrorCode::MethodNotAllowed, detail)
 }
 
-/// Serves every request: authenticates, admits, counts, times and traces it, catches a panic
+/// Serves every request: authenticates, admits, counts and traces it, catches a panic
 /// of its handler, and adds the outcome of a failed write, and the names of this node and the
 /// leader.
 async fn serve(
@@ -188,13 +190,14 @@ async fn serve(
     let is_legacy = legacy::PATHS.contains(&request.uri().path());
     let method = request.method().clone();
     let encoding = etcd::Encoding::from_headers(request.headers());
+    let is_forwarded = request.headers().contains_key(FORWARDED_BY)
+        && app.auth.may_act_as_node(request.extensions());
     let started = Instant::now();
     let in_flight = app.metrics.api.http_in_flight.increment_scoped();
     let endpoint = app.endpoints.find(method.as_str(), route);
     let traced = RequestTrace::start(&app.traces, &endpoint.endpoint, &mut request);
     // This future is dropped when the client disconnects. The request is counted in that case too.
-    let abandoned =
-        OnDrop::new(|| endpoint.record_response(CLIENT_CLOSED_REQUEST, started.elapsed(), None));
+    let abandoned = OnDrop::new(|| endpoint.record_response(CLIENT_CLOSED_REQUEST, is_forwarded));
     if let Some(injector) = &app.fault_injector {
         // The main thread pauses too.
         process::sleep_blocking(injector.faults.pause_remaining());
@@ -235,7 +238,7 @@ async fn serve(
     abandoned.disarm();
     drop(in_flight);
     let elapsed = started.elapsed();
-    endpoint.record_response(response.status().as_u16(), elapsed, traced.exemplar(&app.traces));
+    endpoint.record_response(response.status().as_u16(), is_forwarded);
     let trace = traced.finish(&method, route, &mut response, elapsed);
     // Node names are hidden from unauthenticated clients.
     if !is_unauthenticated && !omits_node_headers(route, &response) {

@@ -57,7 +57,7 @@ pub(super) fn all() -> Map<String, Json> {
 
 /// Adds the types of all responses to `generator`. Returns the schemas that combine several.
 fn responses(generator: &mut SchemaGenerator) -> Json {
-    generator.subschema_for::<(Problem, legacy::LegacySuccess, legacy::LegacyError<'_>)>();
+    generator.subschema_for::<(Problem, legacy::LegacySuccess, legacy::LegacyError)>();
     generator.subschema_for::<(get::Page, history::History, leases::Leases, locks::LockQueue)>();
     generator.subschema_for::<(write_status::WriteStatus, write_stream::StreamLine<'_>)>();
     generator.subschema_for::<(cluster::Root, cluster::Heartbeat, activity::Activities<'_>)>();
@@ -84,6 +84,7 @@ fn scalars() -> Json {
         "Text": string(),
         "Unsigned": unsigned(),
         "Boolean": boolean(),
+        "AnyJson": {"description": "`Pairs`. Any other JSON becomes the value of the key `datos`."},
         "Document": {"type": "object"},
         "Bytes": {"type": "string", "format": "binary"},
         "Base64": {"type": "string", "pattern": base64},

@@ -65,8 +65,6 @@ impl WritePhases {
         phases.observe(WritePhase::Log, self.log_sync_duration());
         phases.observe(WritePhase::Replicate, self.replicate_duration());
         phases.observe(WritePhase::Apply, self.apply_duration());
-        let quorum = self.replicated_at.saturating_sub(self.appended_at);
-        metrics.raft.quorum_duration.observe(quorum);
     }
 }
 

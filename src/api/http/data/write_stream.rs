@@ -358,7 +358,6 @@ impl LineGroup<'_> {
             metrics.api.writes.increment(op, result);
             metrics.api.write_duration.observe(op, started.elapsed());
         }
-        metrics.api.write_bytes.add(self.lines.len() as u64);
         Ok(responses)
     }
 }

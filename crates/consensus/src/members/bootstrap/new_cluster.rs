@@ -306,7 +306,7 @@ impl Bootstrapper {
                 Ok(_) => match round.blockers(&self.me.mode) {
                     Some(blockers) => self.report_round(&round, &format!("{waiting}: {blockers}")),
                     None if self.set_progress(&waiting) => {
-                        tracing::info!(event = "waiting", absent = names.join(", "), "{waiting}")
+                        tracing::info!(event = "waiting", absent = names.join(", "), "{waiting}");
                     }
                     None => {}
                 },

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bitacora_peer::{Refusal, RefusalReason, Rpc};
 use bitacora_telemetry::TraceContext;
-use bitacora_telemetry::metrics::{AppendResult, Label, VoteKind, VoteResult};
+use bitacora_telemetry::metrics::{AppendResult, Label};
 use bitacora_types::{Index, RaftId, Term};
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -112,7 +112,6 @@ impl Raft {
         // A heartbeat of a deposed leader does not count.
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
             metrics.heartbeats.increment();
-            metrics.last_heartbeat.set_unix_ms(context.os.clock.wall_unix_ms());
             let interval = context.timing.heartbeat_interval;
             let (gap, missed) = self.inner.leader.heartbeats.record_heartbeat(received, interval);
             metrics.heartbeat_misses.add(missed);
@@ -247,15 +246,12 @@ impl Raft {
         let request = messages::decode_vote_request(body).map_err(malformed_refusal)?;
         check_sender(from, &request.vote, SenderRole::Candidate)?;
         let (term, is_pre_vote) = (Term::new(request.vote.leader_id.term), rpc == Rpc::PreVote);
-        let kind = if is_pre_vote { VoteKind::PreVote } else { VoteKind::Vote };
-        let response = match (self.reinstated_vote(), kind) {
+        let response = match (self.reinstated_vote(), is_pre_vote) {
             (Some(vote), _) => Ok(VoteResponse { vote, vote_granted: false, last_log_id: None }),
-            (None, VoteKind::PreVote) => self.inner.openraft.pre_vote(request).await,
-            (None, VoteKind::Vote) => self.inner.openraft.vote(request).await,
+            (None, true) => self.inner.openraft.pre_vote(request).await,
+            (None, false) => self.inner.openraft.vote(request).await,
         };
         let response = response.map_err(stopped_refusal)?;
-        let result = if response.vote_granted { VoteResult::Granted } else { VoteResult::Rejected };
-        self.inner.context.metrics.raft.votes.increment(kind, result);
         if let Some(candidate) = self.status().member(from) {
             let (peer, is_granted) = (candidate.into(), response.vote_granted);
             let event = Event::VoteCast { peer, term, is_pre_vote, is_granted };

@@ -155,16 +155,10 @@ impl PeerClient {
         let sent = self.now();
         let body = self.encode(&request, sent);
         let span = self.span(&request, sent);
-        let inflight = self.metrics.inflight.increment_scoped();
         let timeout =
             self.shared.append_timeout + bitacora_peer::extra_timeout_for_size(body.len() as u64);
         let reply = self.call_traced(&span, Rpc::Append, &body, timeout).await;
-        drop(inflight);
         let now = self.now();
-        if !matches!(reply, Err(PeerError::Unreachable(_))) {
-            self.metrics.entries.add(request.entries.len() as u64);
-            self.metrics.bytes.add(body.len() as u64);
-        }
         let decoded = decode_response(reply, messages::decode_append_response);
         let result = decoded.as_ref().map_or_else(ack_result_from_error, ack_result_from_response);
         // An append without entries only tells the commit index, and is acknowledged without the
@@ -280,7 +274,8 @@ impl PeerClient {
         let term = Term::new(request.vote.leader_id.term);
         let upto = Position { term, index: Index::new(durable.index) };
         self.shared.followers.record_durable(self.target, upto, sent, now);
-        self.metrics.last_ack.set_unix_ms(self.shared.context.os.clock.wall_unix_ms());
+        let acked = request.entries.partition_point(|it| it.log_id.index <= durable.index);
+        self.metrics.acked_entries.add(acked as u64);
         Some(now.saturating_sub(sent))
     }
 
