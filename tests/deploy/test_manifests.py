@@ -214,7 +214,8 @@ def check_pod(documents):
         assert probe["path"].partition("?")[0] in routes and probe["port"] in ports, (
             f"{kind}: {probe['path']} on {probe['port']} is no route"
         )
-        assert probe.get("scheme") == "HTTPS", f"{kind}: the node serves only over TLS"
+        has_secret = any(one["name"] == "BITACORA_CLUSTER_SECRET_FILE" for one in only["env"])
+        assert (probe.get("scheme") == "HTTPS") == has_secret, f"{kind}: TLS needs the secret"
         # Otherwise, a pod that waits for the other initial members would be restarted.
         if kind != "readinessProbe":
             assert probe["path"] in early - {"/readyz"}, (
@@ -259,6 +260,9 @@ def check_volumes(documents):
     mounts = {
         one["name"]: one["mountPath"] for one in kustomized.container(stateful_set)["volumeMounts"]
     }
+    if env.get("BITACORA_INSECURE") == "all":
+        assert mounts == {"data": env["BITACORA_DATA_DIR"]}, f"mounted is {mounts}"
+        return
     secret = pathlib.PurePath(env["BITACORA_CLUSTER_SECRET_FILE"])
     assert mounts == {"data": env["BITACORA_DATA_DIR"], "secret": str(secret.parent)}, (
         f"mounted is {mounts}, which is not where the node has its data and its secret"
@@ -286,7 +290,7 @@ def check_volumes(documents):
 def check_authentication(overlay, documents):
     """Checks that clients need a token, except in the overlay for tests."""
     insecure = kustomized.environment(documents, "bitacora-0").get("BITACORA_INSECURE")
-    assert insecure == ("clients" if overlay == "dev" else None), f"BITACORA_INSECURE is {insecure}"
+    assert insecure == ("all" if overlay == "dev" else None), f"BITACORA_INSECURE is {insecure}"
     assert not any(one["kind"] == "Secret" for one in documents), "a secret is in the repository"
 
 

@@ -225,10 +225,26 @@ def installed(cluster):
     return installation
 
 
-@pytest.mark.parametrize("overlay", ["dev", "prod"])
-def test_install_with_kustomize(cluster, overlay):
+def test_three_commands_of_the_guide_write_a_key(cluster):
     use_bitacora(cluster)
-    installation = Installation(cluster, f"from-{overlay}")
+    apply, forward = guide("port-forward").splitlines()
+    # Job control gives the second command a process group, which the trap ends.
+    script = f"""
+        {apply}
+        set -m
+        : >forward.log
+        ({forward}) >forward.log 2>&1 &
+        trap "kill -- -$!" EXIT
+        until grep -q Forwarding forward.log; do kill -0 $!; sleep 1; done
+        {"on control " if isinstance(cluster, kube.Local) else ""}{guide("curl http")}
+    """
+    assert '"voters":3' in cluster.sh(script)
+    cluster.sh("kubectl delete namespace bitacora-dev --wait=false")
+
+
+def test_install_with_kustomize(cluster):
+    use_bitacora(cluster)
+    installation = Installation(cluster, "from-prod")
     mine = cluster.directory / "deploy/kubernetes/overlays/mine"
     mine.mkdir(exist_ok=True)
     resources = {"op": "replace", "path": "/spec/template/spec/containers/0/resources"}
@@ -240,7 +256,7 @@ def test_install_with_kustomize(cluster, overlay):
     ]
     kustomization = {
         "namespace": installation.namespace,
-        "resources": [f"../{overlay}"],
+        "resources": ["../prod"],
         "images": [{"name": "images.example.com/bitacora", "newName": "bitacora", "newTag": "dev"}],
         "patches": [{"target": target, "patch": json.dumps(patch)} for target, patch in patches],
     }

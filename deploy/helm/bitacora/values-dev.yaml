@@ -2,9 +2,10 @@
 image:
   repository: bitacora
   tag: dev
+# Nothing needs TLS or a token: whoever reaches a pod has full access.
+existingSecret: ""
 options:
-  # Clients need neither TLS nor a token. Nodes still need the secret.
-  BITACORA_INSECURE: clients
+  BITACORA_INSECURE: all
 resources:
   requests:
     cpu: 50m

@@ -14,7 +14,7 @@ imagePullSecrets: []
 replicaCount: 3
 
 # A Secret with the keys cluster.secret and ca.pem. You create it, so that no repository and no Helm
-# release contains it.
+# release contains it. Empty, for tests: the nodes need the option BITACORA_INSECURE=all.
 existingSecret: bitacora
 
 # Environment variables of all nodes (docs/configuration.md). A change replaces the pods one by one.

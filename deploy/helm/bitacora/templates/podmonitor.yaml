@@ -19,6 +19,7 @@ spec:
   podMetricsEndpoints:
     - port: http
       path: /metrics
+      {{- if .Values.existingSecret }}
       scheme: https
       tlsConfig:
         {{- with .Values.monitoring.tlsConfig }}
@@ -35,6 +36,7 @@ spec:
         credentials:
           name: {{ .Values.monitoring.existingSecret }}
           key: token
+      {{- end }}
       # The rules assume 5 to 15 s. Set the same interval in Grafana's data source
       # (timeInterval).
       interval: 10s

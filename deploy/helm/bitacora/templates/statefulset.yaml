@@ -1,4 +1,5 @@
 {{- $name := include "bitacora.name" . -}}
+{{- $scheme := empty .Values.existingSecret | ternary "HTTP" "HTTPS" -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -89,8 +90,10 @@ spec:
               value: $(POD_NAME)
             - name: BITACORA_LISTEN
               value: 0.0.0.0:5000
+            {{- if .Values.existingSecret }}
             - name: BITACORA_CLUSTER_SECRET_FILE
               value: /etc/bitacora/cluster.secret
+            {{- end }}
             - name: BITACORA_ADVERTISE
               value: http://$(POD_NAME).{{ $name }}-peers.$(POD_NAMESPACE).svc:5000
             # The initial members of the cluster, used once at the first start. Never change this
@@ -134,7 +137,7 @@ spec:
             httpGet:
               path: /livez
               port: http
-              scheme: HTTPS
+              scheme: {{ $scheme }}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 300
@@ -144,7 +147,7 @@ spec:
             httpGet:
               path: /livez
               port: http
-              scheme: HTTPS
+              scheme: {{ $scheme }}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
@@ -155,7 +158,7 @@ spec:
             httpGet:
               path: /readyz?bootstrap=true
               port: http
-              scheme: HTTPS
+              scheme: {{ $scheme }}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 3
@@ -174,13 +177,18 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/bitacora
+            {{- if .Values.existingSecret }}
             - name: secret
               mountPath: /etc/bitacora
               readOnly: true
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+      {{- if or .Values.existingSecret .Values.extraVolumes }}
       volumes:
+      {{- end }}
+        {{- if .Values.existingSecret }}
         # Created manually (docs/kubernetes.md), so that no repository contains it. If it changes,
         # the nodes need no restart.
         - name: secret
@@ -188,6 +196,7 @@ spec:
             secretName: {{ .Values.existingSecret }}
             # Only for the group that fsGroup names.
             defaultMode: 0440
+        {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

@@ -103,8 +103,6 @@ spec:
               value: $(POD_NAME)
             - name: BITACORA_LISTEN
               value: 0.0.0.0:5000
-            - name: BITACORA_CLUSTER_SECRET_FILE
-              value: /etc/bitacora/cluster.secret
             - name: BITACORA_ADVERTISE
               value: http://$(POD_NAME).bitacora-peers.$(POD_NAMESPACE).svc:5000
             # The initial members of the cluster, used once at the first start. Never change this
@@ -147,7 +145,7 @@ spec:
             httpGet:
               path: /livez
               port: http
-              scheme: HTTPS
+              scheme: HTTP
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 300
@@ -157,7 +155,7 @@ spec:
             httpGet:
               path: /livez
               port: http
-              scheme: HTTPS
+              scheme: HTTP
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
@@ -168,7 +166,7 @@ spec:
             httpGet:
               path: /readyz?bootstrap=true
               port: http
-              scheme: HTTPS
+              scheme: HTTP
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 3
@@ -193,17 +191,6 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/bitacora
-            - name: secret
-              mountPath: /etc/bitacora
-              readOnly: true
-      volumes:
-        # Created manually (docs/kubernetes.md), so that no repository contains it. If it changes,
-        # the nodes need no restart.
-        - name: secret
-          secret:
-            secretName: bitacora
-            # Only for the group that fsGroup names.
-            defaultMode: 0440
   volumeClaimTemplates:
     - metadata:
         name: data
