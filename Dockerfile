@@ -34,8 +34,9 @@ RUN cargo build --release --locked --bin bitacora \
 
 
 FROM gcr.io/distroless/cc-debian12:nonroot
-# The user below owns this directory: a new named volume takes its owner from here.
+# The user below owns these directories: a new named volume takes its owner from here.
 COPY --from=build --chown=65532:65532 /image/var/lib/bitacora /var/lib/bitacora
+COPY --from=build --chown=65532:65532 /image/var/lib/bitacora /var/backups/bitacora
 COPY --from=build /usr/local/bin/bitacora /usr/local/bin/bitacora
 
 # Other machines can reach a container. So a node starts only with a cluster secret, or with

@@ -1,10 +1,12 @@
-# Three nodes and their monitoring: `docker compose up -d --build --wait`.
+# Three nodes and their monitoring: `docker compose up`.
 # docs/docker.md lists the services and things to try. All ports are published on 127.0.0.1 only,
 # because no service requires a password. To change a port or the sampling rate, set its variable.
 # With compose.secure.yml, the nodes require TLS and tokens from their clients.
 
 x-node: &node
   image: &image "${BITACORA_IMAGE:-bitacora:dev}"
+  # The service `secret` builds the image. No registry has it.
+  pull_policy: never
   depends_on:
     secret: { condition: service_completed_successfully }
   restart: unless-stopped
@@ -16,7 +18,7 @@ x-node: &node
   cap_drop: [ ALL ]
   security_opt: [ "no-new-privileges:true" ]
   # A node sizes itself by this limit (docs/limits.md).
-  mem_limit: 1g
+  mem_limit: 512m
   pids_limit: 1024
   logging: &logging
     driver: json-file
@@ -24,7 +26,7 @@ x-node: &node
   # A ready node has caught up and has a leader with a quorum. A partitioned node becomes
   # unhealthy. Docker does not restart it for that.
   healthcheck:
-    test: [ "CMD", "/usr/local/bin/bitacora", "probe", "ready" ]
+    test: [ "CMD", "/usr/local/bin/bitacora", "probe", "ready", "--url", "127.0.0.1:5000" ]
     interval: 3s
     timeout: 3s
     retries: 3
@@ -42,9 +44,11 @@ x-node-environment: &node-environment
   # safe here, because the ports are local and the data is for tests. Do not set it on a node with
   # important data: docs/faults.md.
   BITACORA_ENABLE_FAULTS: "true"
-  # The published ports, so that the web UI can fail over to another node.
-  BITACORA_WEB_ORIGINS: "http://127.0.0.1:${BITACORA_NODE1_PORT:-5000},\
-    http://127.0.0.1:${BITACORA_NODE2_PORT:-5001},http://127.0.0.1:${BITACORA_NODE3_PORT:-5002}"
+  BITACORA_BACKUP_DIR: /var/backups/bitacora
+  BITACORA_BACKUPS_KEPT: "3"
+  # Prints each write and its acks; under load, one summary per second.
+  BITACORA_LOG_LEVEL: info,bitacora_consensus::transcript=debug
+  BITACORA_LOG_FORMAT: text
   OTEL_SERVICE_NAME: bitacora
   OTEL_EXPORTER_OTLP_ENDPOINT: http://jaeger:4318
   OTEL_EXPORTER_OTLP_PROTOCOL: http/protobuf
@@ -64,6 +68,11 @@ services:
   # Creates the cluster secret unless it exists, and exits. `down -v` deletes it.
   secret:
     image: *image
+    pull_policy: never
+    build:
+      context: .
+      args:
+        BITACORA_REVISION: "${BITACORA_REVISION:-unknown}"
     command: [ secret, new, --file, /var/lib/bitacora/cluster.secret ]
     read_only: true
     cap_drop: [ ALL ]
@@ -76,18 +85,15 @@ services:
 
   node1:
     <<: *node
-    # Only this service builds the image. The others use the same image.
-    build:
-      context: .
-      args:
-        BITACORA_REVISION: "${BITACORA_REVISION:-unknown}"
     environment:
       <<: *node-environment
       BITACORA_NODE_ID: node1
-      BITACORA_ADVERTISE_CLIENT: http://node1:5000
+      BITACORA_ADVERTISE_CLIENT: "http://127.0.0.1:${BITACORA_NODE1_PORT:-5000}"
+      # For `docker compose exec`: in a container, the published ports lead nowhere.
+      BITACORA_URL: 127.0.0.1:5000,node2.peers:5000,node3.peers:5000
       OTEL_RESOURCE_ATTRIBUTES: service.namespace=bitacora,service.instance.id=node1,deployment.environment.name=compose
     ports: [ "127.0.0.1:${BITACORA_NODE1_PORT:-5000}:5000" ]
-    volumes: [ "node1:/var/lib/bitacora", "secret:/etc/bitacora:ro" ]
+    volumes: [ "node1:/var/lib/bitacora", "backups:/var/backups/bitacora", "secret:/etc/bitacora:ro" ]
     networks: { clients: {}, peers: { aliases: [ node1.peers ] } }
 
   node2:
@@ -95,10 +101,11 @@ services:
     environment:
       <<: *node-environment
       BITACORA_NODE_ID: node2
-      BITACORA_ADVERTISE_CLIENT: http://node2:5000
+      BITACORA_ADVERTISE_CLIENT: "http://127.0.0.1:${BITACORA_NODE2_PORT:-5001}"
+      BITACORA_URL: 127.0.0.1:5000,node1.peers:5000,node3.peers:5000
       OTEL_RESOURCE_ATTRIBUTES: service.namespace=bitacora,service.instance.id=node2,deployment.environment.name=compose
     ports: [ "127.0.0.1:${BITACORA_NODE2_PORT:-5001}:5000" ]
-    volumes: [ "node2:/var/lib/bitacora", "secret:/etc/bitacora:ro" ]
+    volumes: [ "node2:/var/lib/bitacora", "backups:/var/backups/bitacora", "secret:/etc/bitacora:ro" ]
     networks: { clients: {}, peers: { aliases: [ node2.peers ] } }
 
   node3:
@@ -106,10 +113,11 @@ services:
     environment:
       <<: *node-environment
       BITACORA_NODE_ID: node3
-      BITACORA_ADVERTISE_CLIENT: http://node3:5000
+      BITACORA_ADVERTISE_CLIENT: "http://127.0.0.1:${BITACORA_NODE3_PORT:-5002}"
+      BITACORA_URL: 127.0.0.1:5000,node1.peers:5000,node2.peers:5000
       OTEL_RESOURCE_ATTRIBUTES: service.namespace=bitacora,service.instance.id=node3,deployment.environment.name=compose
     ports: [ "127.0.0.1:${BITACORA_NODE3_PORT:-5002}:5000" ]
-    volumes: [ "node3:/var/lib/bitacora", "secret:/etc/bitacora:ro" ]
+    volumes: [ "node3:/var/lib/bitacora", "backups:/var/backups/bitacora", "secret:/etc/bitacora:ro" ]
     networks: { clients: {}, peers: { aliases: [ node3.peers ] } }
 
   prometheus:
@@ -120,7 +128,8 @@ services:
       - --storage.tsdb.path=/prometheus
       - --storage.tsdb.retention.time=24h
       - --enable-feature=exemplar-storage
-    mem_limit: 512m
+      - --log.level=warn
+    mem_limit: 256m
     volumes:
       - ./prometheus.yml:/etc/prometheus/prometheus.yml:ro
       - ./deploy/prometheus/rules:/etc/prometheus/rules:ro
@@ -140,6 +149,7 @@ services:
     command:
       - --config.file=/etc/alertmanager/alertmanager.yml
       - --storage.path=/alertmanager
+      - --log.level=warn
       # A single Alertmanager does not need a cluster port.
       - --cluster.listen-address=
     mem_limit: 128m
@@ -157,15 +167,16 @@ services:
   # password.
   grafana:
     <<: *monitoring
-    image: grafana/grafana:13.2.0
+    image: grafana/grafana:13.2.1
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_AUTH_ANONYMOUS_ORG_ROLE: Viewer
       GF_AUTH_BASIC_ENABLED: "false"
       GF_AUTH_DISABLE_LOGIN_FORM: "true"
       GF_SECURITY_DISABLE_INITIAL_ADMIN_CREATION: "true"
-      # Viewers need Explore to follow an exemplar to its trace.
-      GF_USERS_VIEWERS_CAN_EDIT: "true"
+      GF_LOG_LEVEL: warn
+      # For the links from exemplars to traces.
+      JAEGER_URL: "http://127.0.0.1:${JAEGER_PORT:-16686}"
       GF_ANALYTICS_REPORTING_ENABLED: "false"
       GF_ANALYTICS_CHECK_FOR_UPDATES: "false"
       GF_ANALYTICS_CHECK_FOR_PLUGIN_UPDATES: "false"
@@ -179,7 +190,9 @@ services:
     mem_limit: 768m
     tmpfs: [ "/tmp:size=64m" ]
     volumes:
-      - ./grafana/provisioning:/etc/grafana/provisioning:ro
+      # Not their parent: Grafana logs an error for each directory that it misses there.
+      - ./grafana/provisioning/dashboards:/etc/grafana/provisioning/dashboards:ro
+      - ./grafana/provisioning/datasources:/etc/grafana/provisioning/datasources:ro
       - ./grafana/dashboards:/var/lib/grafana/dashboards:ro
       - grafana:/var/lib/grafana
     ports: [ "127.0.0.1:${GRAFANA_PORT:-3000}:3000" ]
@@ -190,14 +203,13 @@ services:
       retries: 40
     depends_on:
       prometheus: { condition: service_healthy }
-      jaeger: { condition: service_started }
 
-  # Keeps traces in memory. Nodes send traces to port 4318 over the network `clients`.
+  # Keeps the newest traces in memory. Nodes send them to port 4318 over the network `clients`.
   jaeger:
     <<: *monitoring
     image: jaegertracing/jaeger:2.20.0
-    environment: { JAEGER_LISTEN_HOST: 0.0.0.0 }
-    mem_limit: 1g
+    command: [ "--set=extensions.jaeger_storage.backends.some_storage.memory.max_traces=5000" ]
+    mem_limit: 512m
     tmpfs: [ "/tmp:size=64m" ]
     ports: [ "127.0.0.1:${JAEGER_PORT:-16686}:16686" ]
     healthcheck:
@@ -205,6 +217,47 @@ services:
       interval: 3s
       timeout: 3s
       retries: 20
+
+  # Prints the URLs when the dashboard has data. The image has a shell and promtool.
+  ready:
+    <<: *monitoring
+    image: prom/prometheus:v3.14.0
+    entrypoint: [ /bin/sh, /ready.sh ]
+    environment:
+      NODE1: "127.0.0.1:${BITACORA_NODE1_PORT:-5000}"
+      NODE2: "127.0.0.1:${BITACORA_NODE2_PORT:-5001}"
+      NODE3: "127.0.0.1:${BITACORA_NODE3_PORT:-5002}"
+      GRAFANA: "127.0.0.1:${GRAFANA_PORT:-3000}"
+      PROMETHEUS: "127.0.0.1:${PROMETHEUS_PORT:-9090}"
+      JAEGER: "127.0.0.1:${JAEGER_PORT:-16686}"
+    mem_limit: 128m
+    tmpfs: [ "/tmp:size=1m,mode=1777", "/prometheus:size=1m" ]
+    volumes: [ "./deploy/compose/ready.sh:/ready.sh:ro" ]
+    healthcheck:
+      test: [ "CMD", "test", "-e", "/tmp/ready" ]
+      interval: 2s
+      retries: 60
+    depends_on:
+      node1: { condition: service_healthy }
+      node2: { condition: service_healthy }
+      node3: { condition: service_healthy }
+      grafana: { condition: service_healthy }
+      jaeger: { condition: service_healthy }
+
+  # Steady reads and writes of the keys bench-…: `docker compose --profile load up`.
+  load:
+    <<: *node
+    profiles: [ load ]
+    command: bench --op mixed --reads 50 --rate ${LOAD_RATE:-40} --clients 16 --keys 100 --duration 24h
+    environment:
+      BITACORA_URL: node1.peers:5000,node2.peers:5000,node3.peers:5000
+      BITACORA_CLUSTER_SECRET_FILE: /etc/bitacora/cluster.secret
+    mem_limit: 128m
+    volumes: [ "secret:/etc/bitacora:ro" ]
+    networks: [ peers ]
+    healthcheck: { disable: true }
+    depends_on:
+      ready: { condition: service_healthy }
 
 networks:
   # For traffic between nodes only, without access to other networks.
@@ -214,6 +267,7 @@ networks:
 
 volumes:
   secret: {}
+  backups: {}
   node1: {}
   node2: {}
   node3: {}

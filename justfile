@@ -96,3 +96,7 @@ doc:
 # Checks advisories, licences, duplicates and sources of dependencies. Needs cargo-deny.
 deny:
     cargo deny check
+
+# Draws the pictures of the dashboards in docs/images from a new compose stack.
+pictures:
+    BITACORA_COMPOSE_PICTURES=docs/images scripts/pytest -x tests/e2e/test_compose.py -k first_use

@@ -18,6 +18,8 @@ scrape_configs:
     scheme: https
     tls_config:
       ca_file: /run/secrets/ca.pem
+      # The certificate of a node has its advertised names and this one.
+      server_name: localhost
     authorization:
       credentials_file: /run/secrets/prometheus.token
     static_configs:

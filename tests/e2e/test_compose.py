@@ -10,6 +10,7 @@ image, whose layers are the cache for the next run.
 BITACORA_COMPOSE_PROJECT  name of the project (bitacora-ci)
 BITACORA_COMPOSE_PORT     first of seven ports (5480)
 BITACORA_COMPOSE_IMAGE    an existing image to use instead of building one
+BITACORA_COMPOSE_PICTURES a directory for pictures of the dashboards
 BITACORA_COMPOSE_KEEP=1   leaves the stack running
 """
 
@@ -23,6 +24,7 @@ import secrets
 import shlex
 import shutil
 import ssl
+import string
 import subprocess
 import threading
 import time
@@ -32,6 +34,7 @@ import urllib.request
 
 import pytest
 
+import observability
 from cluster import ROOT
 
 PROJECT = os.environ.get("BITACORA_COMPOSE_PROJECT", "bitacora-ci")
@@ -41,6 +44,8 @@ NODES = {f"node{n}": f"http://127.0.0.1:{PORT + n - 1}" for n in (1, 2, 3)}
 PROMETHEUS, ALERTMANAGER, GRAFANA, JAEGER = (f"http://127.0.0.1:{PORT + n}" for n in (3, 4, 5, 6))
 
 BUILD_TIMEOUT_S = 1200
+# The documents promise it.
+VISIBLE_TIMEOUT_S = 15
 START_TIMEOUT_S = 180
 STOP_TIMEOUT_S = 30
 ELECTION_TIMEOUT_S = 30
@@ -166,7 +171,16 @@ class Stack:
             self.compose("logs", "--no-color", "--timestamps", "--tail", "60", quiet=False)
 
     def remove(self):
-        self.compose("down", "--volumes", "--remove-orphans", "--timeout", "10", timeout_s=180)
+        self.compose(
+            "--profile",
+            "load",
+            "down",
+            "--volumes",
+            "--remove-orphans",
+            "--timeout",
+            "10",
+            timeout_s=180,
+        )
 
 
 def get(url, body=None, method=None, headers=None, trust=None):
@@ -260,13 +274,16 @@ def start(stack):
     stack.remove()
     if "BITACORA_COMPOSE_IMAGE" in os.environ:
         logging.info(f"image given: {stack.environment['BITACORA_IMAGE']}")
-        stack.compose("up", "-d", "--wait", timeout_s=START_TIMEOUT_S)
     else:
         stack.environment["BITACORA_REVISION"] = stack.run(
             "git", "describe", "--always", "--dirty"
         ).strip()
-        # The same command as in docs/docker.md.
-        stack.compose("up", "-d", "--build", "--wait", timeout_s=BUILD_TIMEOUT_S + START_TIMEOUT_S)
+        # Without the image, a plain `up` builds it. Its layers stay in the cache.
+        stack.run(
+            "docker", "image", "rm", "--force", "--no-prune", stack.environment["BITACORA_IMAGE"]
+        )
+    printed = stack.compose("up", "-d", "--wait", timeout_s=BUILD_TIMEOUT_S + START_TIMEOUT_S)
+    assert not re.search(r"(secret|node\d|bitacora:\w+) +(Pulling|Warning|Error)", printed), printed
     logging.info("up --wait: the image is there, and everything is healthy")
     size = stack.run(
         "docker", "image", "inspect", "--format", "{{.Size}}", stack.environment["BITACORA_IMAGE"]
@@ -313,6 +330,110 @@ def stack(running_stack, request):
 def written_key(stack):
     """The key `compose` is on all nodes."""
     retry(ELECTION_TIMEOUT_S, check_write_and_reads)
+
+
+def panel(title):
+    """What the first query of a panel of the overview shows now: {node, or None: value}."""
+    (found,) = (
+        it for it in observability.dashboards()["overview"]["panels"] if it["title"] == title
+    )
+    variables = {"cluster": "bitacora", "instance": ".+", "__rate_interval": "20s"}
+    result = query(string.Template(found["targets"][0]["expr"]).substitute(variables))
+    return {labels.get("peer", labels.get("instance")): value for labels, value in result}
+
+
+def draw(name=None, after_s=30):
+    """Draws the first screen as `name`, or all dashboards. Lets the graphs advance before."""
+    if not (directory := os.environ.get("BITACORA_COMPOSE_PICTURES")):
+        return
+    time.sleep(after_s)
+    command = [ROOT / "tools/dashboard-preview/shoot", PROMETHEUS, ROOT / directory]
+    subprocess.check_call(command, env=os.environ | ({"FIRST_SCREEN": "overview"} if name else {}))
+    if name:
+        (ROOT / directory / "overview.png").rename(ROOT / directory / f"overview-{name}.png")
+
+
+def run_readme(stack, words):
+    """Runs the only block of commands in the README that has these words, with this stack's ports."""
+    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "README.md").read_text(), re.S)
+    (script,) = (block for block in blocks if words in block)
+    script = re.sub(r":500(\d)", lambda port: f":{PORT + int(port[1])}", script)
+    return stack.run("bash", "-ec", script)
+
+
+# The tests of the first use come first and in this order: they need a new stack.
+def test_first_use_starts_cleanly_and_ends_with_a_curl_line(stack):
+    lines = stack.compose("logs", "--no-log-prefix", "--timestamps").splitlines()
+    assert f"curl {NODES['node1']}/write" in max(lines), sorted(lines)[-15:]
+    for line in stack.compose("logs", "secret", *NODES).splitlines():
+        is_true = re.search('event="(insecure|fault_injection)"', line)
+        assert is_true or not re.search("ERROR|WARN|has moved|does not find", line), line
+    # An alert that would fire hours later is pending now. The disk is that of the host.
+    wait_for(
+        "no alert is pending",
+        SCRAPE_TIMEOUT_S,
+        lambda: not query('ALERTS{alertname!="BitacoraDiskLow"}'),
+    )
+
+
+def test_first_use_idle_dashboard(stack):
+    assert panel("Leader") == {"node1": 1}
+    assert panel("Writes") == {None: 0}
+    assert (
+        panel("Replication acks").keys() == panel("Heartbeat misses").keys() == {"node2", "node3"}
+    )
+    assert panel("Write latency") == panel("Requests by status") == {}
+    assert total("bitacora_http_requests_total") == 0
+    draw("idle")
+
+
+def test_first_use_three_curls_show_on_the_dashboard(stack):
+    acks = panel("Replication acks")
+    assert run_readme(stack, "/replicate").count('"quorum":2') == 3
+    rates = ["Writes per second", "Acks per second", "Write latency", "Write latency over time"]
+
+    def is_shown():
+        return (
+            panel("Writes") == {None: 3}
+            and all(panel("Replication acks")[node] >= before + 3 for node, before in acks.items())
+            and all(min(panel(title).values()) > 0 for title in rates)
+        )
+
+    wait_for("the dashboard shows three writes", VISIBLE_TIMEOUT_S, is_shown)
+    assert '"colour"' in stack.compose("logs", "node3")
+    printed = run_readme(stack, "/heartbeat")
+    assert '"role":"leader"' in printed and 'acked_entries_total{peer="node2"}' in printed
+    draw("three-writes")
+
+
+def test_first_use_a_stopped_follower_shows_as_rising_misses(stack):
+    run_readme(stack, "compose stop")
+    for _ in range(2):
+        before = panel("Heartbeat misses")["node3"]
+        wait_for(
+            "the misses rise",
+            VISIBLE_TIMEOUT_S,
+            lambda before=before: panel("Heartbeat misses")["node3"] > before,
+        )
+    wait_for("no node is spare", SCRAPE_TIMEOUT_S, lambda: panel("Spare nodes") == {None: 0})
+    assert panel("Misses per second")["node3"] > 0
+    assert panel("Writes") == {None: 3}
+    draw("follower-stopped")
+    stack.compose("start", "node3")
+
+
+def test_first_use_load_profile_makes_steady_traffic(stack):
+    stack.compose("--profile", "load", "up", "-d", timeout_s=START_TIMEOUT_S)
+    wait_for("there are writes", CATCH_UP_TIMEOUT_S, lambda: panel("Writes per second")[None] > 10)
+    draw(after_s=60)
+    stack.compose("stop", "load")
+
+
+def test_redirects_and_member_lists_work_from_the_host(stack):
+    members = get_json(f"{NODES['node2']}/v1/cluster")["members"]
+    assert {member["name"]: member["url"] for member in members} == NODES
+    for url in NODES.values():
+        stack.run("curl", "-fsSL", f"{url}/write?forward=false", "-d", '{"redirected":1}')
 
 
 def check_nodes(stack):
@@ -369,7 +490,7 @@ def check_legacy_curl():
         )
         responses[node] = json.loads(done.stdout)
     success = {"success": "Datos escritos y replicados exitosamente."}
-    refused = {"error": "Este nodo no es un líder."}
+    refused = {"error": "Este nodo no es un líder.", "lider": NODES[reported_leader()[0]]}
     assert sorted(responses.values(), key=str) == sorted([success, refused, refused], key=str), (
         f"/escribir returned {responses}"
     )
@@ -625,7 +746,7 @@ def stop_leader(stack, writer):
     )
     assert code == "0", f"{gone} exited with {code}"
     logs = stack.compose("logs", "--no-color", gone)
-    transferred = '"event":"hand_over"' in logs and '"event":"transfer_failed"' not in logs
+    transferred = 'event="hand_over"' in logs and 'event="transfer_failed"' not in logs
     assert transferred, f"{gone} did not transfer its leadership"
     check_failover(writer, gone, term)
     wait_for_alert(gone, {"BitacoraReplicationStalled", "BitacoraMemberDown"})

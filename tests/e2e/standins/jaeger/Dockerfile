@@ -11,6 +11,7 @@ COPY --from=messages /messages /opt/messages
 COPY jaeger.py /usr/local/bin/
 ENV PYTHONPATH=/opt/messages
 USER 10001
+ENV JAEGER_LISTEN_HOST=0.0.0.0
 EXPOSE 4318 16686
 ENTRYPOINT ["python3", "-u", "/usr/local/bin/jaeger.py"]
 ARG RECIPE
