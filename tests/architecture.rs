@@ -79,7 +79,11 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ("opentelemetry", &["crates/telemetry/src/context.rs", "crates/telemetry/src/traces/"]),
     (
         "tracing_subscriber",
-        &["crates/telemetry/src/diagnostics.rs", "crates/telemetry/src/traces/requests.rs"],
+        &[
+            "crates/telemetry/src/diagnostics.rs",
+            "crates/telemetry/src/spanish.rs",
+            "crates/telemetry/src/traces/requests.rs",
+        ],
     ),
     ("clap_complete", &["src/cmd/completions.rs"]),
     ("clap_mangen", &["src/cmd/completions.rs"]),

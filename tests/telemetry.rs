@@ -75,7 +75,7 @@ fn every_row_is_rendered_with_its_kind_and_labels_and_nothing_else_is_m4() {
     metrics.set_visible_peers(&[&node2]);
     metrics.set_cluster_info(ClusterId::from_bytes([7; 16]), &node2);
     metrics.fault_metrics();
-    metrics.endpoints([KEY].into_iter());
+    metrics.endpoints([KEY, LIVEZ].into_iter());
     let text = metrics.render();
     let mut families = parse_label_names(&text);
     for row in METRICS {

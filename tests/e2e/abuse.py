@@ -73,6 +73,8 @@ BODIES = {
     "PUT /v1/kv/{key}": "v",
     "POST /write": '{"evil/a":1}',
     "POST /escribir": '{"evil/a":1}',
+    "POST /replicar": '{"evil/a":1}',
+    "POST /replicate": '{"evil/a":1}',
     "POST /v1/batch": '[{"key":"evil/a","value":"v"}]',
     "POST /v1/stream": '{"key":"evil/a","value":"v"}\n',
     "POST /v1/txn": json.dumps({"then": FAILING_DELETE}),

@@ -277,7 +277,8 @@ fn the_log_has_every_entry_in_order_in_pages_and_tails() {
     let [put_a, put_b, write, delete_a] = &whole[whole.len() - 4..] else { panic!() };
     assert_eq!((&put_a["key"], &put_a["value"]), (&json!("a"), &json!("1")));
     assert_eq!((&put_b["key"], &put_b["value_base64"]), (&json!("b"), &json!("//4=")));
-    let pairs = json!([{"key": "c", "value": "3"}, {"key": "d", "value": "4"}]);
+    let number = json!({"key": "d", "value": "4", "content_type": "application/json"});
+    let pairs = json!([{"key": "c", "value": "3"}, number]);
     assert_eq!(write["pairs"], pairs);
     assert_eq!(delete_a["key"], "a");
     assert!(whole[whole.len() - 1]["time_ms"].is_u64());

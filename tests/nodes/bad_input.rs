@@ -319,7 +319,7 @@ fn a_compressed_body_is_refused_on_every_route_that_reads_one() {
         put("/v1/kv/k", "v"),
         post("/v1/kv/k?op=add", "1"),
         post("/write", r#"{"k":"v"}"#),
-        post("/escribir", r#"{"k":"v"}"#),
+        post("/replicate", r#"{"k":"v"}"#),
         post("/v1/batch", r#"{"key":"k","value":"v"}"#),
         post("/v1/stream", r#"{"key":"k","value":"v"}"#),
         post("/v1/txn", r#"{"then":[{"key":"k","value":"v"}]}"#),
@@ -533,7 +533,7 @@ fn a_wrong_method_gets_405_with_allow_and_an_unknown_route_gets_404() {
         ("PUT", "/heartbeat", "GET,HEAD,POST"),
         ("GET", "/append", "POST"),
         ("GET", "/vote", "POST"),
-        ("GET", "/escribir", "POST"),
+        ("GET", "/replicate", "POST"),
         ("POST", "/readyz", "GET,HEAD"),
         ("BREW", "/", "GET,HEAD"),
     ];

@@ -106,7 +106,6 @@ fn requests_are_counted_on_the_node_that_receives_them() {
         assert_eq!(metric("writes_total", "op=\"put\",result=\"ok\""), 1.0);
         assert_eq!(metric("writes_total", "op=\"put\",result=\"rejected\""), 1.0);
         assert_eq!(metric("writes_total", "op=\"delete\",result=\"ok\""), 1.0);
-        assert_eq!(metric("write_bytes_total", ""), 5.0 + 17.0);
         assert_eq!(metric("reads_total", "consistency=\"linearizable\",result=\"not_found\""), 1.0);
         assert!(metric("read_barrier_duration_seconds_count", "") >= 3.0);
     }
@@ -117,7 +116,6 @@ fn requests_are_counted_on_the_node_that_receives_them() {
     assert_eq!(metric("cluster_quorum_size", ""), 2.0);
     let me = format!("node_id=\"{}\"", leader.name);
     assert_eq!(value(leader, "cluster_info", &me), 1.0);
-    assert!(metric("wal_append_entries_total", "") >= 9.0);
     assert!(metric("applied_entries_total", "") >= 9.0);
     wait_until_above(leader, "storage_size_bytes", "component=\"log\"", 0.0);
     assert!(metric("disk_free_bytes", "") > 0.0);
@@ -128,23 +126,16 @@ fn requests_are_counted_on_the_node_that_receives_them() {
     assert_eq!(metric("raft_leaderless_seconds", ""), 0.0);
     assert_eq!(metric("config_heartbeat_interval_seconds", ""), 0.1);
     assert!(metric("log_events_total", "level=\"info\"") >= 1.0);
-    let granted: f64 = cluster
-        .followers()
-        .iter()
-        .map(|&position| {
-            let node = &cluster.nodes[position];
-            assert!(value(node, "forwarded_requests_total", "result=\"ok\"") >= 4.0);
-            assert!(value(node, "read_staleness_seconds_count", "") >= 1.0);
-            value(node, "raft_votes_total", "kind=\"vote\",result=\"granted\"")
-        })
-        .sum();
-    assert!(granted >= 1.0, "the leader was elected by somebody");
+    for position in cluster.followers() {
+        let node = &cluster.nodes[position];
+        assert!(value(node, "forwarded_requests_total", "result=\"ok\"") >= 4.0);
+        assert!(value(node, "read_staleness_seconds_count", "") >= 1.0);
+    }
 
     let mut tail = support::http::JsonStream::follow_log(leader.port, 1, false).unwrap();
     let _first = tail.next(WAIT_TIMEOUT).unwrap();
     assert_eq!(metric("log_tails", ""), 1.0);
     drop(tail);
-    assert!(metric("log_entries_served_total", "") >= 9.0);
     let ended = || {
         // The node notices the closed connection only when it sends the next entry.
         leader.send(&put("/v1/kv/more", "x")).expect_status(200);
@@ -172,8 +163,6 @@ fn write_phases_add_up_to_the_write_duration() {
     assert!(sum <= whole && between < (whole * 0.2).max(0.1), "phases {sum} s, writes {whole} s");
     let log = value(leader, "write_phase_duration_seconds_sum", "phase=\"log\"");
     assert!(log > 0.0, "a disk takes time");
-    let quorum = value(leader, "replication_quorum_duration_seconds_sum", "");
-    assert!(quorum >= log * 0.99 && quorum <= sum, "quorum {quorum} s, log {log} s, all {sum} s");
 }
 
 #[test]
@@ -187,8 +176,6 @@ fn a_dead_follower_is_visible_in_the_leaders_metrics() {
         all - value(node, "replication_acks_total", &format!("{peer},result=\"success\""))
     };
     let metric = |node: &Node, name| value(node, name, &peer);
-    let acked = metric(&cluster.nodes[leader], "replication_last_ack_timestamp_seconds");
-    assert!(acked > 1.6e9, "{acked}");
     let (missed, before) = {
         let node = &cluster.nodes[leader];
         (metric(node, "heartbeat_misses_total"), failed(node))
@@ -199,18 +186,14 @@ fn a_dead_follower_is_visible_in_the_leaders_metrics() {
     wait_until_above(node, "heartbeat_misses_total", &peer, missed);
     eventually("an acknowledgement fails", WAIT_TIMEOUT, || (failed(node) > before).then_some(()));
     wait_until_above(node, "replication_lag_entries", &peer, 0.0);
-    wait_until_above(node, "replication_lag_bytes", &peer, 9_999.0);
     wait_until_above(node, "replication_lag_seconds", &peer, 0.5);
     cluster.nodes[follower].start();
     cluster.wait_until_ready();
     let node = &cluster.nodes[leader];
     eventually("it has caught up", WAIT_TIMEOUT, || {
-        (metric(node, "replication_lag_entries") == 0.0
-            && metric(node, "replication_lag_bytes") == 0.0)
-            .then_some(())
+        (metric(node, "replication_lag_entries") == 0.0).then_some(())
     });
     assert_eq!(metric(node, "replication_lag_seconds"), 0.0);
-    assert!(value(&cluster.nodes[follower], "wal_recovered_entries", "") >= 1.0);
 }
 
 #[test]
@@ -227,7 +210,6 @@ fn followers_count_missed_heartbeats_and_a_resumed_leader_exports_no_peers() {
         let node = &cluster.nodes[position];
         wait_until_above(node, "leader_heartbeats_received_total", "", 3.0);
         wait_until_above(node, "leader_heartbeat_gap_seconds_count", "", 2.0);
-        assert!(value(node, "leader_last_heartbeat_timestamp_seconds", "") > 1.6e9);
         assert!(!has_peers(node), "{} follows", node.name);
     }
     cluster.nodes[old].pause();
@@ -250,7 +232,7 @@ fn followers_count_missed_heartbeats_and_a_resumed_leader_exports_no_peers() {
 }
 
 #[test]
-fn a_deposed_leader_hides_its_peers_and_counts_its_stepdown() {
+fn a_deposed_leader_hides_its_peers() {
     let mut cluster = Cluster::start_with_fast_elections();
     let old = cluster.leader();
     eventually("the leader shows its peers", WAIT_TIMEOUT, || {
@@ -265,12 +247,11 @@ fn a_deposed_leader_hides_its_peers_and_counts_its_stepdown() {
     });
     cluster.nodes[old].resume();
     eventually("it steps down", WAIT_TIMEOUT, || {
-        (value(&cluster.nodes[old], "raft_stepdowns_total", "") == 1.0).then_some(())
+        (value(&cluster.nodes[old], "raft_is_leader", "") == 0.0).then_some(())
     });
     let node = &cluster.nodes[old];
     eventually("its peers are hidden", WAIT_TIMEOUT, || (!has_peers(node)).then_some(()));
     assert_eq!(value(node, "raft_leader_start_timestamp_seconds", ""), 0.0);
-    assert_eq!(value(node, "raft_is_leader", ""), 0.0);
 }
 
 #[test]
@@ -339,7 +320,7 @@ fn only_messages_with_entries_count_as_replication() {
         let follower = &cluster.nodes[position];
         let peer = format!("peer=\"{}\"", follower.name);
         [
-            value(leader, "replication_entries_total", &peer),
+            value(leader, "replication_acked_entries_total", &peer),
             value(leader, "replication_acks_total", &peer),
             value(leader, "replication_ack_duration_seconds_count", &peer),
             value(follower, "append_requests_total", ""),

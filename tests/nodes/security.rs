@@ -49,6 +49,8 @@ const ALLOWED_TOKENS: [(&str, &[&str]); 8] = [
             "DELETE /v1/kv/{key}",
             "POST /write",
             "POST /escribir",
+            "POST /replicar",
+            "POST /replicate",
             "POST /v1/batch",
         ],
     ),
@@ -187,11 +189,14 @@ fn every_endpoint_refuses_every_token_that_may_not_use_it_on_every_node() {
     let try_endpoints = |at: usize, (name, text): &(&str, Option<String>), is_refused: bool| {
         for endpoint in &endpoints {
             let expected = expected_refusal(endpoint, name);
-            // In the legacy API, only the leader accepts writes.
-            let is_legacy_write = endpoint.name == "POST /escribir" && at == follower;
+            let has_wrong_role = match endpoint.name.as_str() {
+                "POST /escribir" => at == follower,
+                "POST /replicar" | "POST /replicate" => at == leader,
+                _ => false,
+            };
             // A public endpoint need not check the token.
             let is_moot = endpoint.is_public && ["wrong", "expired", "revoked"].contains(name);
-            if expected.is_some() != is_refused || is_moot || (is_legacy_write && !is_refused) {
+            if expected.is_some() != is_refused || is_moot || (has_wrong_role && !is_refused) {
                 continue;
             }
             let request = endpoint.request.clone();

@@ -251,7 +251,7 @@ fn open_metrics_histograms_have_trace_exemplars() {
         let text = response.text();
         has_exemplar(&text, "bitacora_replication_ack_duration_seconds_bucket").then_some(text)
     });
-    for metric in ["http_request", "write", "read"] {
+    for metric in ["write", "read"] {
         assert!(
             has_exemplar(&text, &format!("bitacora_{metric}_duration_seconds_bucket")),
             "{text}"

@@ -84,7 +84,10 @@ fn scalars() -> Json {
         "Text": string(),
         "Unsigned": unsigned(),
         "Boolean": boolean(),
-        "AnyJson": {"description": "`Pairs`. Any other JSON becomes the value of the key `datos`."},
+        "AnyJson": {
+            "description": "`Pairs`. Any other JSON becomes the value of the key `datos`.",
+            "examples": [{"clave": "valor"}],
+        },
         "Document": {"type": "object"},
         "Bytes": {"type": "string", "format": "binary"},
         "Base64": {"type": "string", "pattern": base64},

@@ -390,7 +390,7 @@ impl Bootstrapper {
                     None => Ok(DiscoveryResult::AllReady(round.ready)),
                 };
             };
-            let now = self.os.clock.monotonic();
+            let now = tokio::time::Instant::now();
             misdirected_since =
                 misdirected_since.or(Some(now)).filter(|_| !round.misdirected.is_empty());
             if misdirected_since.is_none_or(|since| now >= since + LOOKUP_GRACE) {
@@ -774,7 +774,7 @@ mod tests {
                 network.add_empty_node(2, modes[1].clone()),
             );
             let ended = async { tokio::join!(one.acquire_identity(), two.acquire_identity()) };
-            assert!(tokio::time::timeout(Duration::from_secs(3), ended).await.is_err());
+            assert!(tokio::time::timeout(2 * LOOKUP_GRACE, ended).await.is_err());
             for (node, said) in [(&one, first), (&two, second)] {
                 let says = node.progress_text().borrow().clone();
                 assert!(says.contains(said), "{says}");
