@@ -163,6 +163,9 @@ async fn resolve_node_url(client: &Client, node: &str) -> Result<String, CliErro
     let name = if node == LEADER { cluster.leader.as_deref().ok_or_else(no_leader)? } else { node };
     let mut urls = resolve_member_urls(client, &cluster).await;
     urls.remove(name).ok_or_else(|| {
+        if cluster.members.iter().any(|it| it.name == name) {
+            return CliError::Other(format!("{name} does not respond; see `bitacora status`"));
+        }
         let names = urls.into_keys().collect::<Vec<_>>().join(", ");
         CliError::Usage(format!(
             "no member is called {name}: use {names}, or `leader` for the current leader"

@@ -19,7 +19,11 @@ pub async fn resolve_member_urls(client: &Client, cluster: &Cluster) -> BTreeMap
         let is_member = heartbeat.cluster_id == cluster.cluster_id;
         Some((heartbeat.node, url.clone())).filter(|_| is_member)
     });
-    urls.extend(given);
+    for (name, url) in given {
+        // In a container, the port that another member has published may be that of this one.
+        urls.retain(|_, advertised| *advertised != url);
+        urls.insert(name, url);
+    }
     urls
 }
 
@@ -33,24 +37,36 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn a_node_of_another_cluster_is_not_taken_for_the_member_of_the_same_name() {
+    /// Resolves a cluster of node1 through a node that responds with `beat`. By default, node1
+    /// advertises the URL of that node.
+    async fn resolve(beat: &str, advertised: Option<&str>) -> BTreeMap<String, String> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let other = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             stream.readable().await.unwrap();
-            let beat = r#"{"node":"node1","cluster_id":"other"}"#;
             let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", beat.len());
             stream.write_all(format!("{head}{beat}").as_bytes()).await.unwrap();
             stream
         };
-        let client = Client::new([url], Duration::from_secs(5)).unwrap();
-        let (name, url) = ("node1".to_owned(), "http://host1:5000".to_owned());
+        let client = Client::new([&url], Duration::from_secs(5)).unwrap();
+        let (name, url) = ("node1".to_owned(), advertised.map_or(url, str::to_owned));
         let listed = vec![ListedMember { name, url, ..ListedMember::default() }];
         let cluster =
             Cluster { cluster_id: Some("mine".into()), members: listed, ..Cluster::default() };
-        let (found, _) = tokio::join!(resolve_member_urls(&client, &cluster), other);
+        tokio::join!(resolve_member_urls(&client, &cluster), other).0
+    }
+
+    #[tokio::test]
+    async fn a_member_is_not_looked_for_where_another_one_responds() {
+        let found = resolve(r#"{"node":"node2","cluster_id":"mine"}"#, None).await;
+        assert_eq!(found.keys().collect::<Vec<_>>(), ["node2"]);
+    }
+
+    #[tokio::test]
+    async fn a_node_of_another_cluster_is_not_taken_for_the_member_of_the_same_name() {
+        let found =
+            resolve(r#"{"node":"node1","cluster_id":"other"}"#, Some("http://host1:5000")).await;
         assert_eq!(found["node1"], "http://host1:5000");
     }
 }
