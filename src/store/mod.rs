@@ -20,6 +20,7 @@ mod read;
 mod retained;
 mod subscriptions;
 mod tokens;
+pub(crate) mod valid_json;
 mod write;
 
 use std::sync::atomic::AtomicBool;

@@ -440,6 +440,7 @@ fn the_journal_shows_what_was_sent() {
         (post("/replicar", "{}"), r#"{"datos":{}}"#),
         (json("[1,\n2]\n"), r#"{"j":[1, 2]}"#),
         (json("1}}\n{"), r#"{"j":"1}}\n{"}"#),
+        (json(r#""\ud800""#), r#"{"j":"\"\\ud800\""}"#),
         (delete("/v1/kv/n"), r#"{},"deleted":["n"]"#),
         (put("/v1/kv/last", "30"), r#"{"last":"30"}"#),
     ];

@@ -46,7 +46,9 @@ fn detail(node: &Node, operation: &Operation<'_>, query: &str) -> String {
     let target = format!("{}?{query}", operation.path);
     let request = Request::new(&operation.method, target).body(operation.body.clone());
     let response = node.send(&request);
-    response.field("detail").as_str().unwrap_or_default().to_owned()
+    // The errors of etcd's API have only `error`.
+    let detail = ["detail", "error"].map(|name| response.field(name));
+    detail.iter().find_map(Json::as_str).unwrap_or_default().to_owned()
 }
 
 #[test]

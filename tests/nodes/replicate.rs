@@ -15,6 +15,7 @@ fn a_follower_stores_json_and_the_leader_refuses_it() {
     let stored = follower.send(&form("/replicar", r#"{"a":"1"}"#)).expect_status(200);
     assert_eq!(stored.text(), r#"{"success":"Datos replicados exitosamente."}"#);
     follower.send(&form("/replicate", r#"{"b":"2"}"#)).expect_status(200);
+    follower.send(&get("/v1/kv/b?consistency=stale")).expect_status(200);
 
     let refused = leader.send(&form("/replicate", r#"{"c":"3"}"#)).expect_status(403);
     assert_eq!((refused.code(), refused.outcome()), ("not_follower".into(), "not_applied".into()));

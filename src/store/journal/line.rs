@@ -12,6 +12,8 @@ use bitacora_types::{Index, KeyEntry, Value};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::{RawValue, to_raw_value};
 
+use crate::store::valid_json::ValidJson;
+
 /// What one entry has changed.
 #[derive(Default, Serialize)]
 struct WriteLine<'a> {
@@ -67,10 +69,9 @@ pub(super) fn encode_writes(changes: &[KeyChange]) -> io::Result<Vec<u8>> {
 fn to_json(value: &Value) -> Option<Box<RawValue>> {
     let text = str::from_utf8(value.as_bytes()).ok()?;
     // The content type of a `PUT` is only what the client claims.
-    if value.content_type() == "application/json"
-        && let Ok(json) = serde_json::from_str::<&RawValue>(text)
-    {
-        return RawValue::from_string(json.get().replace(['\n', '\r'], " ")).ok();
+    let is_json = value.content_type().split(';').next() == Some("application/json");
+    if is_json && serde_json::from_str::<ValidJson>(text).is_ok() {
+        return RawValue::from_string(text.trim().replace(['\n', '\r'], " ")).ok();
     }
     to_raw_value(text).ok()
 }

@@ -6,8 +6,6 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bitacora_types::{Key, Value};
-use serde::de::{MapAccess, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use crate::api::common::error::ApiError;
@@ -86,45 +84,6 @@ fn decode(name: &str, text: &str) -> Result<Vec<u8>, ApiError> {
 
 fn bad_json(detail: impl Into<String>) -> ApiError {
     ApiError::new(ErrorCode::BadJson, detail)
-}
-
-/// Any JSON value, with its numbers and its nesting checked. Unlike `serde_json::Value`, it takes
-/// no memory; unlike `IgnoredAny`, it is checked.
-pub(super) struct ValidJson;
-
-impl<'de> Deserialize<'de> for ValidJson {
-    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        input.deserialize_any(Self)
-    }
-}
-
-macro_rules! accept {
-    ($($method:ident($($type:ty)?))+) => {$(
-        fn $method<E>(self $(, _: $type)?) -> Result<Self, E> {
-            Ok(self)
-        }
-    )+};
-}
-
-impl<'de> Visitor<'de> for ValidJson {
-    type Value = Self;
-
-    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("JSON")
-    }
-
-    accept!(visit_unit() visit_bool(bool) visit_i64(i64) visit_u64(u64));
-    accept!(visit_f64(f64) visit_str(&str));
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Self, A::Error> {
-        while elements.next_element::<Self>()?.is_some() {}
-        Ok(self)
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Self, A::Error> {
-        while fields.next_entry::<Self, Self>()?.is_some() {}
-        Ok(self)
-    }
 }
 
 /// The text of a JSON string; any other value as compact JSON.

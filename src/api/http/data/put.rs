@@ -26,6 +26,7 @@ use crate::api::common::params::{self, Param, Params};
 use crate::api::common::request_trace::trace_context;
 use crate::api::common::write::{start_outcome_recorder, submit};
 use crate::api::common::{body, receipt};
+use crate::store::valid_json::ValidJson;
 use crate::store::{Acks, ErrorCode, Receipt, Role, WriteOptions, WriteOutcome};
 
 /// `POST /write`: each field of a JSON object becomes a key, all in one log entry.
@@ -179,7 +180,13 @@ async fn write_inner(
     let command = command.with_write_id(params::idempotency_key(&head.headers)?);
     let options =
         WriteOptions { acks, durable_on: kind.durable_on, ..write_options(app, head, deadline) };
-    submit(app, (&command, body.len()), &options, (!may_forward).then_some(&head.uri)).await
+    let redirect = (!may_forward).then_some(&head.uri);
+    let receipt = submit(app, (&command, body.len()), &options, redirect).await?;
+    if kind.durable_on.is_some() {
+        // So that a stale read here shows it. The write has succeeded also if this is late.
+        drop(Box::pin(app.store.wait_until_applied(receipt.position.index, deadline)).await);
+    }
+    Ok(receipt)
 }
 
 /// The options of a request's write that needs only a majority.
@@ -219,7 +226,7 @@ pub(crate) fn parse_pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
 /// A string becomes its text. Any other value becomes compact JSON, and has that content type.
 pub(crate) fn parse_field_value(json: &RawValue) -> Result<Value, ApiError> {
     // Checks numbers and nesting, which a raw value does not.
-    let valid = serde_json::from_str::<parse::ValidJson>(json.get());
+    let valid = serde_json::from_str::<ValidJson>(json.get());
     let text = valid.and_then(|_| json_to_text(json)).map_err(|error| bad_json(&error))?;
     let content_type = if json.get().starts_with('"') { "" } else { "application/json" };
     Ok(Value::with_content_type(text.as_bytes(), content_type)?)
