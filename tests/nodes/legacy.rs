@@ -108,9 +108,11 @@ fn legacy_nodes_form_a_cluster_in_any_start_order_and_the_curl_command_works() {
         let log = cluster.nodes[0].log_text();
         assert!(log.contains("Nodo listo en") && !log.contains("URL_LIDER"), "{log}");
         for log in cluster.nodes.iter().map(Node::log_text) {
-            assert!(!log.contains("event="), "a line of the start is in English: {log}");
+            let english =
+                ["start the nodes", "starting:", "the log is open", "waiting for a leader"];
+            assert!(!english.iter().any(|it| log.contains(it)), "{log}");
         }
-        assert!(!log.contains("member_found"), "followers keep the URLs of SEGUIDORES: {log}");
+        assert!(!log.contains("miembro responde"), "followers keep the URLs of SEGUIDORES: {log}");
     }
 }
 

@@ -124,7 +124,7 @@ fn fmt_layer(
     } else if config.language == LogLanguage::Spanish {
         printed.with_ansi(false).event_format(SpanishFormat).with_filter(filter).boxed()
     } else {
-        printed.with_ansi(false).with_filter(filter).boxed()
+        printed.with_ansi(false).with_target(false).with_filter(filter).boxed()
     })
 }
 

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bitacora_os::clock::{Clock, SystemClock, rfc3339};
-use tracing::Event;
 use tracing::field::Field;
+use tracing::{Event, Level};
 use tracing_subscriber::Registry;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 
 /// Details of the start that this format omits.
-const OMITTED_EVENTS: [&str; 4] = ["starting", "log_opened", "waiting_for_leader", "signal"];
+const OMITTED_EVENTS: [&str; 3] = ["starting", "log_opened", "signal"];
 
 pub(super) struct SpanishFormat;
 
@@ -28,7 +28,9 @@ impl FormatEvent<Registry, DefaultFields> for SpanishFormat {
             fields.insert(field.name(), format!("{value:?}").trim_matches('"').to_owned());
         });
         let name = fields.get("event").map_or("", String::as_str);
-        if OMITTED_EVENTS.contains(&name) {
+        let is_routine =
+            *event.metadata().level() == Level::INFO && !fields.contains_key("torn_bytes");
+        if is_routine && OMITTED_EVENTS.contains(&name) {
             return Ok(());
         }
         let now = rfc3339(SystemClock::new().wall_unix_ms());
@@ -48,12 +50,13 @@ fn translate(event: &str, fields: &BTreeMap<&str, String>) -> Option<String> {
             Some(nodes) => format!("{nodes} no encuentra a este nodo: corrige su URL_LIDER"),
             None => format!("Esperando a {} para crear el clúster", fields.get("absent")?),
         },
+        "waiting_for_leader" => "Esperando un líder; si tarda, ejecuta bitacora doctor".to_owned(),
+        "member_found" => format!("Un miembro responde en {}", fields.get("url")?),
         "started" => format!("Nodo listo en {}", fields.get("listen")?),
         "joining" => "Uniéndose al clúster".to_owned(),
         "admitted" => format!("Nuevo miembro: {}", fields.get("name")?),
         "promoted" => "Este nodo vota desde ahora".to_owned(),
         "fault_injection" => "Este nodo permite simular fallas".to_owned(),
-        "transfer_failed" => "Ningún otro nodo pudo tomar el liderazgo".to_owned(),
         "shutdown" if !fields.contains_key("error") => "Deteniendo el nodo".to_owned(),
         "stopped" => "Nodo detenido".to_owned(),
         _ => return None,
