@@ -13,8 +13,8 @@ from style import (
     dashboard_link,
     dashed,
     fixed,
+    follower_total,
     leader_rate,
-    leader_total,
     leader_value,
     matching,
     mean,
@@ -106,43 +106,42 @@ def totals(dashboard):
         empty="none",
     )
     dashboard.stat(
-        "Spare nodes",
+        "Quorum",
         "How many more nodes may fail before writes stop. Writes need a majority of the voters: 2 of 3. "
         "At 0, do not stop or restart any node.",
         [Query('cluster:bitacora_spare_voters:count{cluster="$cluster"}')],
-        "none",
-        w=4,
+        "suffix: spare",
+        w=3,
         colour_mode="background",
         thresholds=steps("red", (1, "green")),
-        mappings=value_mappings({(-100, -1): ("no quorum", "dark-red")}),
+        mappings=value_mappings({(-100, -1): ("lost", "dark-red")}),
         empty="unknown",
     )
     dashboard.stat(
         "Writes",
-        "Successful writes: a majority has them on disk. Each node counts the writes of its own clients, "
-        "and begins at 0 when it restarts.",
+        "Successful writes: a majority has them on disk. It includes those before a restart of a node "
+        "in the last 6 hours.",
         [Query(total("bitacora_writes_total", CLUSTER + OK))],
-        "short",
-        w=3,
+        "locale",
+        w=4,
         empty="0",
     )
     dashboard.stat(
         "Replication acks",
-        "Log entries that each follower has acknowledged to the current leader, since that node started. "
+        "Log entries that each follower has acknowledged as a follower. "
         "Each write is one entry. Elections and changes of members add a few.",
-        [Query(leader_total("bitacora_replication_acked_entries_total"), "{{peer}}")],
-        "short",
+        [Query(follower_total("bitacora_replication_acked_entries_total"), "{{peer}}")],
+        "locale",
         w=5,
         show="value_and_name",
-        overrides=colours(**NODE_COLOURS),
         empty="no leader",
     )
     dashboard.stat(
         "Heartbeat misses",
-        "Heartbeats of the current leader to which each follower has not responded, since that node "
-        "started. The number rises while a follower is down.",
-        [Query(leader_total("bitacora_heartbeat_misses_total"), "{{peer}}")],
-        "short",
+        "Heartbeats of a leader to which each follower has not responded. "
+        "The number rises while a follower is down.",
+        [Query(follower_total("bitacora_heartbeat_misses_total"), "{{peer}}")],
+        "locale",
         w=5,
         show="value_and_name",
         thresholds=steps("green", (1, "orange")),

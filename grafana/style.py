@@ -46,14 +46,21 @@ def leader_rate(metric, by="peer", only="", window=RATE):
     return f"sum by ({by}) ({on_leader(f'rate({metric}{{{PEER}{only}}}[{window}])')})"
 
 
-def total(metric, selector):
-    """The sum of a counter over all nodes. A node that is down keeps its last value for an hour."""
-    return f"sum(last_over_time({metric}{{{selector}}}[1h]))"
+def total(metric, selector, by="cluster"):
+    """The exact sum of a counter over all nodes, which a stop or a restart does not lower for 6 hours.
+
+    `increase` extrapolates, and misses what happens before the first scrape.
+    """
+    series = f"{metric}{{{selector}}}"
+    resets = f"sum_over_time((last_over_time({series}[6h] offset 5s) > {series})[6h:5s])"
+    # `or` keeps both sides only if their labels differ.
+    resets = f'label_replace({resets}, "part", "resets", "", "")'
+    return f"sum by ({by}) (last_over_time({series}[6h]) or {resets})"
 
 
-def leader_total(metric):
-    """The leader's counter for each follower."""
-    return f"sum by (peer) ({on_leader(f'{metric}{{{PEER}}}')})"
+def follower_total(metric):
+    """What all leaders have counted for each current follower."""
+    return f"{total(metric, PEER, 'peer')} and on (peer) {on_leader(f'{metric}{{{PEER}}}')}"
 
 
 def leader_value(metric):
@@ -274,14 +281,14 @@ class Dashboard:
         options = {
             "colorMode": colour_mode,
             "graphMode": "none",
-            "justifyMode": "center",
-            "orientation": "vertical",
+            "justifyMode": "auto" if show == "value_and_name" else "center",
+            "orientation": "horizontal",
             "textMode": show,
-            "wideLayout": False,
+            "wideLayout": True,
             "showPercentChange": False,
             "percentChangeColorMode": "standard",
             "reduceOptions": {"calcs": ["lastNotNull"], "fields": "", "values": False},
-            "text": {"valueSize": 28, "titleSize": 16},
+            "text": {"valueSize": 24, "titleSize": 16},
         }
         self._add(
             "stat",

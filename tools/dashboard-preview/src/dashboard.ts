@@ -5,7 +5,7 @@ export interface Target {
     refId: string;
     expr: string;
     legendFormat?: string;
-    format?: 'time_series' | 'table' | 'heatmap';
+    format?: 'time_series' | 'table';
     instant?: boolean;
     range?: boolean;
     exemplar?: boolean;

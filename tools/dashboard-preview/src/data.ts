@@ -2,7 +2,7 @@
 import { GrafanaTheme2, rangeUtil, TimeRange } from '@grafana/data';
 import { Dashboard, Exemplar, Panel, PanelData, Target } from './dashboard';
 import { fieldConfigOf, transformed, withFieldConfig } from './fields';
-import { heatmapFrame, seriesFrames, tableFrame } from './frames';
+import { seriesFrames, tableFrame } from './frames';
 import { ExemplarSeries, queryExemplars, queryInstant, queryRange } from './prometheus';
 import { describeMinutes, lastMinutes, minutesOf, Steps, stepsFor } from './time';
 import { Scope, Variables } from './variables';
@@ -90,13 +90,9 @@ async function ask(target: Target, { panel, page, range, points, ofSeveral }: Co
         ? sparse(await queryExemplars(expr, from, to), target.refId, steps.interval)
         : [];
     const frames =
-        target.format === 'heatmap'
-            ? found.length > 0
-                ? [heatmapFrame(target, found, steps.interval)]
-                : []
-            : target.format === 'table'
-              ? [tableFrame(target, found, ofSeveral)]
-              : seriesFrames(target, found, steps.interval);
+        target.format === 'table'
+            ? [tableFrame(target, found, ofSeveral)]
+            : seriesFrames(target, found, steps.interval);
     return { frames, exemplars, steps };
 }
 

@@ -1,4 +1,4 @@
-// Converts Prometheus's answers to Grafana's data frames, in the three formats of the Prometheus
+// Converts Prometheus's answers to Grafana's data frames, in the formats of the Prometheus
 // data source.
 import {
     createDataFrame,
@@ -72,40 +72,6 @@ export function tableFrame(target: Target, found: Series[], ofSeveral: boolean):
                 type: FieldType.number,
                 values: rows.map((r) => number(r.sample[1])),
             },
-        ],
-    });
-}
-
-/** One frame for each histogram: a field for each bucket, without the counts of lower buckets. */
-export function heatmapFrame(target: Target, found: Series[], step: number): DataFrame {
-    const sorted = found
-        .filter((s) => s.metric.le !== undefined)
-        .sort((a, b) => number(a.metric.le) - number(b.metric.le));
-    const times = [...new Set(sorted.flatMap((s) => s.values.map(([t]) => t)))].sort(
-        (a, b) => a - b,
-    );
-    const cumulative = sorted.map((s) => {
-        const at = new Map(s.values.map((v) => [v[0], valueOf(v, false)]));
-        return times.map((t) => at.get(t) ?? null);
-    });
-    return createDataFrame({
-        refId: target.refId,
-        meta: { type: DataFrameType.HeatmapRows },
-        fields: [
-            {
-                name: 'Time',
-                type: FieldType.time,
-                values: times.map((t) => t * 1000),
-                config: { interval: step },
-            },
-            ...sorted.map((s, row) => ({
-                name: s.metric.le,
-                type: FieldType.number,
-                labels: { le: s.metric.le },
-                values: cumulative[row].map((v, i) =>
-                    v === null ? null : Math.max(0, v - (cumulative[row - 1]?.[i] ?? 0)),
-                ),
-            })),
         ],
     });
 }

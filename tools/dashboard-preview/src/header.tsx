@@ -10,7 +10,6 @@ export function Header({ page, minutes }: { page: Page; minutes: number }) {
     const { dashboard, variables, range } = page;
     const time = (t: number) =>
         dateTimeFormat(t, { timeZone: 'utc', format: 'YYYY-MM-DD HH:mm:ss' });
-    const toggles = (dashboard.annotations?.list ?? []).filter((a) => a.enable && !a.builtIn);
     return (
         <header className={styles.header}>
             <div className={styles.line}>
@@ -37,16 +36,7 @@ export function Header({ page, minutes }: { page: Page; minutes: number }) {
                             </span>
                         </span>
                     ))}
-                {toggles.map((a) => (
-                    <span key={a.name} className={styles.toggle}>
-                        <i
-                            style={{
-                                background: page.theme.visualization.getColorByName(a.iconColor),
-                            }}
-                        />{' '}
-                        {a.name}
-                    </span>
-                ))}
+                <span className={styles.faint}>drawn with Grafana's UI library, not by a Grafana server</span>
                 <div className={styles.rest} />
                 <span className={styles.box}>
                     <Icon name="clock-nine" /> {describeMinutes(minutes)}
@@ -56,15 +46,6 @@ export function Header({ page, minutes }: { page: Page; minutes: number }) {
                 </span>
             </div>
         </header>
-    );
-}
-
-export function Footer() {
-    const styles = useStyles2(getStyles);
-    return (
-        <footer className={styles.footer}>
-            rendered with Grafana's UI library, not a Grafana server
-        </footer>
     );
 }
 
@@ -100,23 +81,8 @@ const getStyles = (theme: Page['theme']) => ({
         border: `1px solid ${theme.components.input.borderColor}`,
         borderRadius: theme.shape.radius.default,
     }),
-    toggle: css({
-        display: 'flex',
-        alignItems: 'center',
-        gap: 6,
-        paddingLeft: theme.spacing(1),
-        fontSize: theme.typography.bodySmall.fontSize,
-        color: theme.colors.text.secondary,
-        i: { width: 8, height: 8, borderRadius: 8 },
-    }),
     faint: css({
         color: theme.colors.text.secondary,
         fontSize: theme.typography.bodySmall.fontSize,
-    }),
-    footer: css({
-        padding: theme.spacing(1, 0),
-        fontSize: 11,
-        color: theme.colors.text.disabled,
-        textAlign: 'right',
     }),
 });

@@ -6,7 +6,7 @@ import { createRoot } from 'react-dom/client';
 import { Annotation, loadAnnotations } from './annotations';
 import { boxOf, Dashboard, gridHeight, openRows, Panel, repeatPanels } from './dashboard';
 import { load, Page } from './data';
-import { Footer, Header } from './header';
+import { Header } from './header';
 import { Finding, findingOf, Outcome, PanelView } from './panel';
 import { scrapeInterval } from './prometheus';
 import { lastMinutes, minutesOf } from './time';
@@ -84,7 +84,6 @@ function View(props: {
                         />
                     ))}
                 </main>
-                <Footer />
             </div>
         </ThemeContext.Provider>
     );

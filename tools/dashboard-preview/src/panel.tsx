@@ -6,7 +6,6 @@ import { Annotation } from './annotations';
 import { Box, Panel, PanelData } from './dashboard';
 import { Page, rangeNote, rangeOf, scopeOf } from './data';
 import { hasValues, PanelProps } from './panels/common';
-import { HeatmapPanel } from './panels/heatmap';
 import { BarGaugePanel, StatPanel } from './panels/stat';
 import { StateTimelinePanel } from './panels/stateTimeline';
 import { TablePanel } from './panels/table';
@@ -19,7 +18,6 @@ const KINDS: Record<string, FC<PanelProps>> = {
     bargauge: BarGaugePanel,
     table: TablePanel,
     text: TextPanel,
-    heatmap: HeatmapPanel,
     'state-timeline': StateTimelinePanel,
 };
 
