@@ -9,6 +9,9 @@ services:
   node2: *secure
   node3: *secure
 
+  ready:
+    environment: { SECURE: "true" }
+
   prometheus:
     volumes: [ "./deploy/prometheus/secure.yml:/etc/prometheus/prometheus.yml:ro" ]
     secrets: [ ca.pem, prometheus.token ]

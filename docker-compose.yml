@@ -68,7 +68,8 @@ services:
   # Creates the cluster secret unless it exists, and exits. `down -v` deletes it.
   secret:
     image: *image
-    pull_policy: never
+    # From the cache, if the source has not changed. An old image would not match the dashboards.
+    pull_policy: build
     build:
       context: .
       args:
@@ -89,7 +90,7 @@ services:
       <<: *node-environment
       BITACORA_NODE_ID: node1
       BITACORA_ADVERTISE_CLIENT: "http://127.0.0.1:${BITACORA_NODE1_PORT:-5000}"
-      # For `docker compose exec`: in a container, the published ports lead nowhere.
+      # For `docker compose exec`: in a container, the published ports do not work.
       BITACORA_URL: 127.0.0.1:5000,node2.peers:5000,node3.peers:5000
       OTEL_RESOURCE_ATTRIBUTES: service.namespace=bitacora,service.instance.id=node1,deployment.environment.name=compose
     ports: [ "127.0.0.1:${BITACORA_NODE1_PORT:-5000}:5000" ]
@@ -248,6 +249,7 @@ services:
   load:
     <<: *node
     profiles: [ load ]
+    restart: "no"
     command: bench --op mixed --reads 50 --rate ${LOAD_RATE:-40} --clients 16 --keys 100 --duration 24h
     environment:
       BITACORA_URL: node1.peers:5000,node2.peers:5000,node3.peers:5000

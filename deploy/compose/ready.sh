@@ -4,22 +4,30 @@ trap 'exit 0' TERM INT
 
 # A rate shows only the writes after the first scrape. The first backup is the last thing that a new
 # cluster logs.
-query='count(up{job="bitacora"} == 1) == 3 and count(instance:bitacora_leads:bool)
-    and max(bitacora_backup_timestamp_seconds) > 0'
-for _ in $(seq 30); do
-    promtool query instant http://prometheus:9090 "$query" | grep -q '=>' && break
+query='instance:bitacora_leads:bool and on () count(up{job="bitacora"} == 1) == 3
+    and on () max(bitacora_backup_timestamp_seconds) > 0'
+status="Prometheus does not see three nodes, a leader and a backup: run bitacora doctor in a node."
+for _ in $(seq 45); do
+    leader=$(promtool query instant http://prometheus:9090 "$query" | grep -o 'node[0-9]')
+    if [ -n "$leader" ]; then
+        status="bitacora is ready, and $leader is the leader."
+        break
+    fi
     sleep 1
 done
 
+# With compose.secure.yml.
+scheme=http${SECURE:+s}
+options=${SECURE:+--cacert ca.pem --oauth2-bearer TOKEN }
 cat <<EOF
 
-bitacora is ready.
+$status
   Dashboard    http://$GRAFANA
-  Nodes        http://$NODE1  http://$NODE2  http://$NODE3
+  Nodes        $scheme://$NODE1  $scheme://$NODE2  $scheme://$NODE3
   Prometheus   http://$PROMETHEUS
   Traces       http://$JAEGER
 In another terminal, write:
-  curl http://$NODE1/write -d '{"colour":"blue"}'
+  curl ${options}$scheme://$NODE1/write -d '{"colour":"blue"}'
 EOF
 touch /tmp/ready
 

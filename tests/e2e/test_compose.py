@@ -133,6 +133,8 @@ class Stack:
         return done.stdout
 
     def compose(self, *command, **options):
+        if "up" in command and "BITACORA_COMPOSE_IMAGE" in os.environ:
+            command += ("--no-build",)
         return self.run("docker", "compose", *command, **options)
 
     def container(self, service):
@@ -415,11 +417,17 @@ def test_first_use_a_stopped_follower_shows_as_rising_misses(stack):
             VISIBLE_TIMEOUT_S,
             lambda before=before: panel("Heartbeat misses")["node3"] > before,
         )
-    wait_for("no node is spare", SCRAPE_TIMEOUT_S, lambda: panel("Spare nodes") == {None: 0})
+    wait_for("no node is spare", SCRAPE_TIMEOUT_S, lambda: panel("Quorum") == {None: 0})
     assert panel("Misses per second")["node3"] > 0
     assert panel("Writes") == {None: 3}
     draw("follower-stopped")
     stack.compose("start", "node3")
+    is_reset = 'sum(bitacora_writes_total{instance="node3"}) == 0'
+    wait_for(
+        "the total survives the restart",
+        SCRAPE_TIMEOUT_S,
+        lambda: query(is_reset) and panel("Writes") == {None: 3},
+    )
 
 
 def test_first_use_load_profile_makes_steady_traffic(stack):
