@@ -240,7 +240,7 @@ impl Event<'_> {
             Self::ReplicationFailed { peer, error } =>
                 format!("cannot replicate to {peer}: {error}"),
             Self::Confirmations { index, count, required } =>
-                format!("entry {index} is committed; acks of followers: {count} ({required} needed)"),
+                format!("entry {index} is committed; follower acks: {count} ({required} needed)"),
             Self::Replicated { index, leader: from, proposal, is_membership } => format!(
                 "entry {index} replicated from {}: {}", from.map_or("the leader", NodeName::as_str),
                 entry(proposal, is_membership, English)),
