@@ -63,7 +63,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 41] = [
+const REQUIRED_COUNTERS: [&str; 42] = [
     "accounts_reset",
     "changes_waited_for",
     "compactions",
