@@ -130,7 +130,7 @@ services:
       - --storage.tsdb.retention.time=24h
       - --enable-feature=exemplar-storage
       - --log.level=warn
-    mem_limit: 256m
+    mem_limit: 384m
     volumes:
       - ./prometheus.yml:/etc/prometheus/prometheus.yml:ro
       - ./deploy/prometheus/rules:/etc/prometheus/rules:ro

@@ -110,7 +110,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     get("/v1/kv/{key}", AnyKey, handler!(get::get), "The value of a key")
         .query(get::GET_PARAMS)
         .headers(get::CONDITIONAL_HEADERS)
-        .responses(&[(200, ANY, "Bytes"), (304, "", "")])
+        .responses(&[(200, ANY, "Stored"), (304, "", "")])
         .response_headers(READ_HEADERS)
         .errors(&[LEADER_ERRORS, KEY_ERRORS, &[ChangesForgotten, KeyNotFound]])
         .traced(),

@@ -86,10 +86,12 @@ fn scalars() -> Json {
         "Boolean": boolean(),
         "AnyJson": {
             "description": "`Pairs`. Any other JSON becomes the value of the key `datos`.",
+            "anyOf": [ref_to("Pairs"), {"not": {"type": "object"}}, {"const": {}}],
             "examples": [{"clave": "valor"}],
         },
         "Document": {"type": "object"},
         "Bytes": {"type": "string", "format": "binary"},
+        "Stored": {"description": "The stored bytes, with their content type."},
         "Base64": {"type": "string", "pattern": base64},
         "Number": {"type": "string", "pattern": "^-?[0-9]{1,18}$"},
         "Any": {"const": "*"},
