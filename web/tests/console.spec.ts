@@ -68,6 +68,9 @@ test('with client URLs, as in Compose, the page fails over too', async ({ page, 
     }
     await Promise.all(nodes.map((node) => node.start()));
     const [leader] = await cluster.byRole();
+    // The client URLs enter the membership just after the first election.
+    const members = async () => (await fetch(`${leader.url}/v1/cluster`)).text();
+    for (const { port } of nodes) await expect.poll(members).toContain(`localhost:${port}`);
     await page.emulateMedia({ colorScheme: 'dark' });
     await page.goto(leader.url.replace('127.0.0.1', 'localhost'));
     await expectElectionAfter(page, leader, () => leader.kill());
