@@ -904,3 +904,13 @@ fn a_waiting_node_refuses_a_cross_origin_invitation() {
     let without_origin = node.send(&post("/control", "{}"));
     assert_ne!(without_origin.status, 403, "{without_origin}");
 }
+
+#[test]
+fn a_token_cannot_have_the_name_of_a_dot_segment() {
+    shared().assert_unchanged(|cluster| {
+        for name in [".", ".."] {
+            let request = post("/v1/tokens", json!({"name": name, "admin": true}).to_string());
+            assert_problem(&cluster.nodes[0].send(&request), 400, "bad_parameter");
+        }
+    });
+}

@@ -30,6 +30,7 @@ RULES = [
     "a batch can change each key only once",
     "the transaction has no operation",
     "the token would have no right",
+    "a URL cannot name this token",
     "another write has used this Idempotency-Key",
     "not possible for slow-peer",
     "expected another member",

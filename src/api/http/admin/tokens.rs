@@ -198,6 +198,10 @@ fn build(app: &App, body: &Bytes) -> Result<(NewToken, TokenText), ApiError> {
         let detail = format!("the token would have no right; give it one, as in {example}");
         return Err(ApiError::new(ErrorCode::BadJson, detail));
     }
+    if matches!(name.as_str(), "." | "..") {
+        let detail = "a URL cannot name this token, so it could not be revoked; use another name";
+        return Err(ApiError::new(ErrorCode::BadParameter, detail));
+    }
     let ttl_ms = parse_ttl_ms(ttl)?.unwrap_or(whole_ms(TTL_DEFAULT));
     Ok(generate(&app.store, name.parse()?, rights.validated()?, ttl_ms)?)
 }
