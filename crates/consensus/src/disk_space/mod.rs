@@ -177,9 +177,6 @@ impl DiskSpaceMonitor {
     /// Purges log entries that a snapshot covers. On a disk that is low on space: all of them.
     /// Otherwise the newest ones stay, for followers that are behind, and those that a follower
     /// needs after a snapshot.
-    ///
-    /// openraft's own rule for purging is off: a purge may have to wait for a follower that reads
-    /// the entries, and meanwhile openraft's rule would cancel it.
     async fn purge(&self, space: DiskSpace, purged: &mut Option<Index>) {
         let first = self.raft.wal().bounds().first;
         let snapshot = self.raft.status().snapshot;

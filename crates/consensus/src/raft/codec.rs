@@ -317,17 +317,14 @@ pub(crate) fn decode_snapshot_meta(mut bytes: Bytes) -> Result<SnapshotMeta> {
 mod tests {
     use std::time::Duration;
 
-    use openraft::raft::{
-        AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest,
-        VoteResponse,
-    };
+    use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
     use proptest::collection::vec;
     use proptest::prelude::*;
 
     use super::super::types::TypeConfig;
     use super::*;
     use crate::raft::network::messages::{
-        AppendMessage, ChunkResponse, NO_QUORUM_YET, SnapshotChunk, decode_append,
+        AppendMessage, AppendResponse, ChunkResponse, NO_QUORUM_YET, SnapshotChunk, decode_append,
         decode_append_response, decode_chunk, decode_chunk_response, decode_transfer_leader,
         decode_vote_request, decode_vote_response, encode_append, encode_append_response,
         encode_chunk, encode_chunk_response, encode_transfer_leader, encode_vote_request,
@@ -347,7 +344,7 @@ mod tests {
         Membership::new(vec![BTreeSet::from([1, 2])], nodes).unwrap()
     }
 
-    fn entry(index: u64, payload: EntryPayload<Payload, u64, MemberNode>) -> Entry {
+    fn entry(index: u64, payload: EntryPayload<Payload, Membership>) -> Entry {
         Entry { log_id: log_id(3, index), payload }
     }
 
@@ -378,18 +375,16 @@ mod tests {
         let vote_request = VoteRequest {
             vote: vote(false),
             last_log_id: Some(log_id(2, 7)),
-            leadership_transfer: true,
+            leadership_transfer_from: None,
         };
         let vote_response =
             VoteResponse { vote: vote(false), vote_granted: true, last_log_id: Some(log_id(2, 7)) };
         let transfer = TransferLeaderRequest::new(vote(true), 1, Some(log_id(3, 9)));
-        let higher = AppendEntriesResponse::HigherVote(vote(true));
-        let partial = AppendEntriesResponse::PartialSuccess(Some(log_id(3, 6)));
+        let higher = AppendResponse::HigherVote(vote(true));
         vec![
             ("append", encode_append(&append(), Some(Duration::from_millis(20)))),
-            ("append_success", encode_append_response(&AppendEntriesResponse::Success)),
-            ("append_partial", encode_append_response(&partial)),
-            ("append_conflict", encode_append_response(&AppendEntriesResponse::Conflict)),
+            ("append_success", encode_append_response(&AppendResponse::Success)),
+            ("append_conflict", encode_append_response(&AppendResponse::Conflict)),
             ("append_higher_vote", encode_append_response(&higher)),
             ("vote_request", encode_vote_request(&vote_request)),
             ("vote_response", encode_vote_response(&vote_response)),
@@ -528,7 +523,7 @@ mod tests {
         })
     }
 
-    fn any_payload() -> impl Strategy<Value = EntryPayload<Payload, u64, MemberNode>> {
+    fn any_payload() -> impl Strategy<Value = EntryPayload<Payload, Membership>> {
         let bytes = vec(any::<u8>(), 0..100).prop_map(|bytes| Payload::from(Bytes::from(bytes)));
         prop_oneof![
             Just(EntryPayload::Blank),
@@ -554,10 +549,10 @@ mod tests {
         ) {
             prop_assert_eq!(decode_vote(encode_vote(&vote)), Ok(vote));
             prop_assert_eq!(decode_log_id(encode_log_id(one)), Ok(one));
-            let request = VoteRequest { vote, last_log_id: other, leadership_transfer: flag };
+            let request = VoteRequest { vote, last_log_id: other, leadership_transfer_from: flag.then_some(vote) };
             let read = decode_vote_request(encode_vote_request(&request)).unwrap();
             prop_assert_eq!((read.vote, read.last_log_id), (vote, other));
-            prop_assert_eq!(read.leadership_transfer, flag);
+            prop_assert_eq!(read.leadership_transfer_from, flag.then_some(vote));
             let response = VoteResponse { vote, vote_granted: flag, last_log_id: other };
             let read = decode_vote_response(encode_vote_response(&response)).unwrap();
             prop_assert_eq!((read.vote, read.last_log_id, read.vote_granted), (vote, other, flag));
@@ -570,10 +565,9 @@ mod tests {
                 prop_assert_eq!(read, Ok((vote, arrival)));
             }
             for response in [
-                AppendEntriesResponse::Success,
-                AppendEntriesResponse::PartialSuccess(other),
-                AppendEntriesResponse::Conflict,
-                AppendEntriesResponse::HigherVote(vote),
+                AppendResponse::Success,
+                AppendResponse::Conflict,
+                AppendResponse::HigherVote(vote),
             ] {
                 let read = decode_append_response(encode_append_response(&response));
                 prop_assert_eq!(read, Ok(response));

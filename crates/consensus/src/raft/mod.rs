@@ -17,7 +17,6 @@ pub mod snapshot;
 mod start;
 mod storage;
 mod types;
-mod watch;
 mod write_phases;
 
 #[cfg(any(test, feature = "test-util"))]

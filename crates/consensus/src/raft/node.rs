@@ -23,6 +23,7 @@ use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::WatchReceiver;
 use openraft::impls::ProgressResponder;
 use openraft::metrics::RaftServerMetrics;
+use openraft::raft::WriteOption;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -151,7 +152,8 @@ impl Raft {
         let count = proposals.len();
         let mut results = Vec::with_capacity(count);
         let payloads: Vec<_> = proposals.into_iter().map(Payload::from).collect();
-        let mut responses = self.inner.openraft.client_write_many(payloads).await?;
+        let mut responses =
+            self.inner.openraft.client_write_many(payloads, WriteOption::default()).await?;
         let ended = loop {
             match tokio::time::timeout_at(deadline, responses.next()).await {
                 Ok(Some(Ok(Ok(written)))) => {

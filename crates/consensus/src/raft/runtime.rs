@@ -8,8 +8,6 @@ use bitacora_os::scope;
 use openraft::AsyncRuntime;
 use openraft::impls::TokioRuntime;
 
-use super::watch;
-
 /// tokio, with tasks and random numbers that a simulation can control.
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
@@ -23,7 +21,7 @@ impl AsyncRuntime for Runtime {
     type Timeout<R, T: Future<Output = R> + Send> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = scope::TaskRandom;
     type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
-    type Watch = watch::Channel;
+    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: Send + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 

@@ -6,7 +6,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bitacora_config::TimingConfig;
 use bitacora_os::process;
 use bitacora_state::{State, StateView};
 use futures_util::TryStreamExt;
@@ -95,7 +94,6 @@ impl Raft {
             }),
         };
         raft.allow_elections(can_campaign);
-        raft.spawn_heartbeat_task();
         Ok(raft)
     }
 }
@@ -127,11 +125,6 @@ async fn open_snapshots(
     opened.map_err(io::Error::other)?
 }
 
-/// How long openraft waits for the response to a heartbeat: less than any election timeout.
-fn heartbeat_deadline_ms(timing: &TimingConfig) -> u64 {
-    ms(timing.election_timeout_min).saturating_sub(1).max(1)
-}
-
 fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -141,9 +134,7 @@ fn openraft_config(context: &Context, can_campaign: bool) -> Result<openraft::Co
     let election_max = ms(timing.election_timeout_max);
     let config = openraft::Config {
         cluster_name: context.me.cluster.to_string(),
-        // openraft uses this also as the deadline for a heartbeat's response, and ignores later
-        // responses. So the deadline is long, and `heartbeat` sends heartbeats more often.
-        heartbeat_interval: heartbeat_deadline_ms(timing),
+        heartbeat_interval: ms(timing.heartbeat_interval),
         enable_elect: can_campaign,
         election_timeout_min: ms(timing.election_timeout_min),
         election_timeout_max: election_max,
@@ -155,14 +146,13 @@ fn openraft_config(context: &Context, can_campaign: bool) -> Result<openraft::Co
         max_in_snapshot_log_to_keep: u64::MAX,
         broadcast_submitted_on_append: Some(true),
         enable_pre_vote: Some(true),
-        // Followers may have entries that a leader had not synced before it crashed. If that leader
-        // continued in the same term, it would put other entries at the same positions.
+        // It would campaign without a pre-vote, and before this node knows that its disk is intact.
         enable_leader_restore: Some(false),
         // How long a leader without a majority sends no heartbeats, so that its followers can elect
         // another leader. For that, they must hear nothing for up to two election timeouts. The
         // third one is a reserve: the old leader still sends entries again.
         quorum_loss_probe_interval: Some(election_max.saturating_mul(3)),
-        backoff: "50ms 100ms 200ms ..500ms".to_owned(),
+        backoff: Some("50ms 100ms 200ms ..500ms".to_owned()),
         ..openraft::Config::default()
     };
     config.validate().map_err(|error| StartError::Config(error.to_string()))

@@ -1,7 +1,6 @@
 //! Handles raft messages from other nodes: entries, heartbeats, votes, and transfers of leadership.
 //! For snapshots see `install`.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use bitacora_peer::{Refusal, RefusalReason, Rpc};
@@ -10,15 +9,12 @@ use bitacora_telemetry::metrics::{AppendResult, Label};
 use bitacora_types::{Index, RaftId, Term};
 use bytes::Bytes;
 use openraft::EntryPayload;
-use openraft::raft::{AppendEntriesResponse, VoteResponse};
+use openraft::raft::{AppendError, VoteResponse};
 
-use super::messages::{self, AppendMessage};
+use super::messages::{self, AppendMessage, AppendResponse};
 use crate::raft::node::Raft;
-use crate::raft::types::{Entry, TypeConfig, Vote};
+use crate::raft::types::{Entry, Vote};
 use crate::transcript::Event;
-
-/// How long the response to a heartbeat waits for the disk. An idle disk is faster.
-const HEARTBEAT_DISK_TIMEOUT: Duration = Duration::from_millis(5);
 
 pub(crate) fn malformed_refusal(why: impl std::fmt::Display) -> Refusal {
     Refusal::new(RefusalReason::Malformed, why)
@@ -77,12 +73,12 @@ impl Raft {
             Err(refusal) => Err(refusal),
         };
         let result = match &response {
-            Ok(AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) => {
+            Ok(AppendResponse::Success) => {
                 self.inner.leader.heartbeats.record_contact(received);
                 AppendResult::Success
             }
-            Ok(AppendEntriesResponse::Conflict) => AppendResult::Conflict,
-            Ok(AppendEntriesResponse::HigherVote(_)) => AppendResult::HigherVote,
+            Ok(AppendResponse::Conflict) => AppendResult::Conflict,
+            Ok(AppendResponse::HigherVote(_)) => AppendResult::HigherVote,
             Err(_) => AppendResult::Error,
         };
         span.set_attribute("bitacora.replication.result", result.as_str());
@@ -108,9 +104,9 @@ impl Raft {
         let context = &self.inner.context;
         let (received, metrics) = (self.now(), &context.metrics.follower);
         let append = messages::decode_append(body).map_err(malformed_refusal)?;
-        let response = self.append_heartbeat(from, append).await?;
+        let response = self.append(from, append).await?;
         // A heartbeat of a deposed leader does not count.
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+        if !matches!(response, AppendResponse::HigherVote(_)) {
             metrics.heartbeats.increment();
             let interval = context.timing.heartbeat_interval;
             let (gap, missed) = self.inner.leader.heartbeats.record_heartbeat(received, interval);
@@ -122,58 +118,21 @@ impl Raft {
         Ok(messages::encode_append_response(&response))
     }
 
-    /// Handles a heartbeat even if this node's disk is busy with earlier entries.
-    /// openraft responds only after everything that it has accepted is on disk. So a node with a
-    /// slow disk would look dead. But the response to a message without entries only says that this
-    /// node followed that leader when the message came. It acknowledges no entry. If openraft
-    /// refuses the message, this node refuses it at once too.
-    async fn append_heartbeat(
-        &self,
-        from: RaftId,
-        append: AppendMessage,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Refusal> {
-        let (vote, is_empty) = (append.request.vote, append.request.entries.is_empty());
-        let commit_report = self.commit_report(&append);
-        let mut response = pin!(self.append(from, append));
-        // Cancel-safe: `response` is polled again below.
-        tokio::select! {
-            biased;
-            response = response.as_mut() => return response,
-            () = tokio::time::sleep(HEARTBEAT_DISK_TIMEOUT) => {}
-        }
-        // Query twice: if openraft refuses the message, it does so before it handles the second
-        // query.
-        for _ in 0..2 {
-            let follows =
-                self.inner.openraft.with_raft_state(move |state| *state.vote_ref() == vote);
-            // Cancel-safe, as above.
-            tokio::select! {
-                biased;
-                response = response.as_mut() => return response,
-                follows = follows => if !(follows.map_err(stopped_refusal)? && is_empty) {
-                    return response.await;
-                },
-            }
-        }
-        self.update_freshness(commit_report);
-        Ok(AppendEntriesResponse::Success)
-    }
-
-    async fn append(
-        &self,
-        from: RaftId,
-        append: AppendMessage,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Refusal> {
+    async fn append(&self, from: RaftId, append: AppendMessage) -> Result<AppendResponse, Refusal> {
         check_sender(from, &append.request.vote, SenderRole::Leader)?;
         let commit_report = self.commit_report(&append);
         let entries = self.entries_to_log(&append.request.entries);
         let response =
             self.inner.openraft.append_entries(append.request).await.map_err(stopped_refusal)?;
-        if response.is_success() {
-            self.update_freshness(commit_report);
-            self.log_replicated(from, &entries);
-        }
-        Ok(response)
+        Ok(match response {
+            Ok(_) => {
+                self.update_freshness(commit_report);
+                self.log_replicated(from, &entries);
+                AppendResponse::Success
+            }
+            Err(AppendError::Conflict { .. }) => AppendResponse::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote(vote),
+        })
     }
 
     /// Without those that this node has applied: a new leader may send them again.

@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use bitacora_types::Index;
 use bytes::{Buf, BufMut, Bytes};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 
 use crate::raft::codec::{
     CodecError, Result, check_version, decode_entry, decode_snapshot_meta, encode_snapshot_meta,
@@ -90,21 +88,27 @@ fn check_consecutive(previous: Option<LogId>, entries: &[Entry]) -> Result<()> {
     Ok(())
 }
 
+/// The response to entries or to a heartbeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AppendResponse {
+    /// All entries of the request are on disk.
+    Success,
+    /// The previous entry does not match.
+    Conflict,
+    /// The sender was deposed.
+    HigherVote(Vote),
+}
+
 const APPEND_SUCCESS: u8 = 0;
-const APPEND_PARTIAL: u8 = 1;
 const APPEND_CONFLICT: u8 = 2;
 const APPEND_HIGHER_VOTE: u8 = 3;
 
-pub(crate) fn encode_append_response(response: &AppendEntriesResponse<TypeConfig>) -> Bytes {
+pub(crate) fn encode_append_response(response: &AppendResponse) -> Bytes {
     let mut out = versioned_buffer(32);
     match response {
-        AppendEntriesResponse::Success => out.put_u8(APPEND_SUCCESS),
-        AppendEntriesResponse::PartialSuccess(upto) => {
-            out.put_u8(APPEND_PARTIAL);
-            put_optional_log_id(&mut out, *upto);
-        }
-        AppendEntriesResponse::Conflict => out.put_u8(APPEND_CONFLICT),
-        AppendEntriesResponse::HigherVote(vote) => {
+        AppendResponse::Success => out.put_u8(APPEND_SUCCESS),
+        AppendResponse::Conflict => out.put_u8(APPEND_CONFLICT),
+        AppendResponse::HigherVote(vote) => {
             out.put_u8(APPEND_HIGHER_VOTE);
             put_vote(&mut out, vote);
         }
@@ -112,15 +116,12 @@ pub(crate) fn encode_append_response(response: &AppendEntriesResponse<TypeConfig
     out.freeze()
 }
 
-pub(crate) fn decode_append_response(
-    mut bytes: Bytes,
-) -> Result<AppendEntriesResponse<TypeConfig>> {
+pub(crate) fn decode_append_response(mut bytes: Bytes) -> Result<AppendResponse> {
     check_version(&mut bytes)?;
     let response = match bytes.try_get_u8()? {
-        APPEND_SUCCESS => AppendEntriesResponse::Success,
-        APPEND_PARTIAL => AppendEntriesResponse::PartialSuccess(get_optional_log_id(&mut bytes)?),
-        APPEND_CONFLICT => AppendEntriesResponse::Conflict,
-        APPEND_HIGHER_VOTE => AppendEntriesResponse::HigherVote(get_vote(&mut bytes)?),
+        APPEND_SUCCESS => AppendResponse::Success,
+        APPEND_CONFLICT => AppendResponse::Conflict,
+        APPEND_HIGHER_VOTE => AppendResponse::HigherVote(get_vote(&mut bytes)?),
         found => {
             let found = u64::from(found);
             return Err(CodecError::InvalidValue { what: "an append's response", found });
@@ -133,7 +134,8 @@ pub(crate) fn encode_vote_request(request: &VoteRequest<TypeConfig>) -> Bytes {
     let mut out = versioned_buffer(48);
     put_vote(&mut out, &request.vote);
     put_optional_log_id(&mut out, request.last_log_id);
-    out.put_u8(u8::from(request.leadership_transfer));
+    out.put_u8(u8::from(request.leadership_transfer_from.is_some()));
+    request.leadership_transfer_from.iter().for_each(|vote| put_vote(&mut out, vote));
     out.freeze()
 }
 
@@ -141,8 +143,9 @@ pub(crate) fn decode_vote_request(mut bytes: Bytes) -> Result<VoteRequest<TypeCo
     check_version(&mut bytes)?;
     let vote = get_vote(&mut bytes)?;
     let last_log_id = get_optional_log_id(&mut bytes)?;
-    let leadership_transfer = get_flag(&mut bytes, "a vote request's transfer flag")?;
-    ensure_fully_consumed(&bytes, VoteRequest { vote, last_log_id, leadership_transfer })
+    let is_transfer = get_flag(&mut bytes, "a vote request's transfer flag")?;
+    let leadership_transfer_from = is_transfer.then(|| get_vote(&mut bytes)).transpose()?;
+    ensure_fully_consumed(&bytes, VoteRequest { vote, last_log_id, leadership_transfer_from })
 }
 
 pub(crate) fn encode_vote_response(response: &VoteResponse<TypeConfig>) -> Bytes {

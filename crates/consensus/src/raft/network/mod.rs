@@ -1,7 +1,6 @@
 //! Raft messages to and from other nodes.
 
 mod commit_notify;
-mod heartbeat;
 pub(crate) mod inbound;
 pub(crate) mod messages;
 pub(crate) mod outbound;

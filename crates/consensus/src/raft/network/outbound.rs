@@ -18,11 +18,12 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
 
+use super::messages::AppendResponse;
 use super::pacing::CatchUpPacing;
 use super::{commit_notify, messages};
 use crate::context::Context;
@@ -31,11 +32,11 @@ use crate::raft::codec::CodecError;
 use crate::raft::election::heartbeat_stats::SentHeartbeats;
 use crate::raft::membership::address_book::AddressBook;
 use crate::raft::snapshot::files::SnapshotFile;
-use crate::raft::types::{MemberNode, TypeConfig, Vote, position};
+use crate::raft::types::{MemberNode, TypeConfig, Vote, log_id, position};
 use crate::transcript::{Event, Peer};
 
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
-type AppendStreamItem = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type AppendStreamItem = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 type AppendStream<'a> =
     BoxFuture<'a, Result<BoxStream<'a, AppendStreamItem>, RPCError<TypeConfig>>>;
 type TransferResponse = openraft::raft::TransferLeaderResponse<TypeConfig>;
@@ -46,8 +47,7 @@ pub(crate) struct NetworkContext {
     pub(crate) context: Arc<Context>,
     /// Where responses are reported.
     pub(crate) followers: Arc<ProgressTracker>,
-    /// The current addresses of the members. openraft keeps a client after its member's address has
-    /// changed.
+    /// The current addresses of the members. They may be newer than the log.
     pub(crate) addresses: Arc<AddressBook>,
     /// Checks whether heartbeats are sent in time.
     pub(crate) sent_heartbeats: Arc<SentHeartbeats>,
@@ -151,7 +151,7 @@ impl PeerClient {
     async fn append(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResponse, RPCError<TypeConfig>> {
         let sent = self.now();
         let body = self.encode(&request, sent);
         let span = self.span(&request, sent);
@@ -185,7 +185,7 @@ impl PeerClient {
     fn log_response(
         &mut self,
         request: &AppendEntriesRequest<TypeConfig>,
-        response: Result<&AppendEntriesResponse<TypeConfig>, &PeerError>,
+        response: Result<&AppendResponse, &PeerError>,
         elapsed: Duration,
     ) {
         let transcript = &self.shared.context.transcript;
@@ -212,16 +212,14 @@ impl PeerClient {
         }
     }
 
-    /// Checks the response for two things that openraft relies on. First, a follower has the
-    /// entries that it has acknowledged. If it reported such an entry as missing, openraft would
-    /// send the same message again at once, without end. Second, a follower acknowledges only
-    /// entries that it was sent. Any other response becomes an error, after which openraft pauses
-    /// before it tries again, each time longer.
+    /// openraft relies on a follower having the entries that it has acknowledged. It asserts this in a
+    /// debug build, and panics at a conflict without a previous entry. So those responses become
+    /// errors, after which it backs off.
     fn validate_response(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
-        response: AppendEntriesResponse<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        response: AppendResponse,
+    ) -> Result<AppendResponse, RPCError<TypeConfig>> {
         let before = request.prev_log_id;
         let is_acknowledged = || {
             let term = Term::new(request.vote.leader_id.term);
@@ -231,20 +229,11 @@ impl PeerClient {
             };
             before.is_none_or(|id| reached(id.index))
         };
-        let was_sent = |upto| {
-            let last = request.entries.last().map(|last| last.log_id).or(before);
-            (before..=last).contains(&upto)
-        };
-        let why = match &response {
-            AppendEntriesResponse::Conflict if is_acknowledged() => {
-                "it lacks entries that it had acknowledged"
-            }
-            AppendEntriesResponse::PartialSuccess(upto) if !was_sent(*upto) => {
-                "it acknowledges entries that it was not sent"
-            }
-            _ => return Ok(response),
-        };
-        Err(rpc_error(&PeerError::Unreachable(why.to_owned())))
+        if response == AppendResponse::Conflict && is_acknowledged() {
+            let why = "it lacks entries that it had acknowledged";
+            return Err(rpc_error(&PeerError::Unreachable(why.to_owned())));
+        }
+        Ok(response)
     }
 
     fn span(&self, request: &AppendEntriesRequest<TypeConfig>, now: Duration) -> Span {
@@ -260,31 +249,24 @@ impl PeerClient {
     fn report_durable(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
-        response: &AppendEntriesResponse<TypeConfig>,
+        response: &AppendResponse,
         sent: Duration,
         now: Duration,
     ) -> Option<Duration> {
-        let last = request.entries.last()?;
-        let durable = match response {
-            AppendEntriesResponse::Success => Some(last.log_id),
-            AppendEntriesResponse::PartialSuccess(upto) => *upto,
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => None,
-        };
-        let durable = durable?;
+        let durable =
+            request.entries.last().filter(|_| *response == AppendResponse::Success)?.log_id;
         let term = Term::new(request.vote.leader_id.term);
         let upto = Position { term, index: Index::new(durable.index) };
         self.shared.followers.record_durable(self.target, upto, sent, now);
-        let acked = request.entries.partition_point(|it| it.log_id.index <= durable.index);
-        self.metrics.acked_entries.add(acked as u64);
+        self.metrics.acked_entries.add(request.entries.len() as u64);
         Some(now.saturating_sub(sent))
     }
 
     async fn heartbeat(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
-        timeout: Duration,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let sent = self.now();
+    ) -> Result<AppendResponse, RPCError<TypeConfig>> {
+        let (sent, timeout) = (self.now(), self.shared.context.timing.election_timeout_min);
         self.metrics.heartbeats_sent.increment();
         if self
             .shared
@@ -307,7 +289,7 @@ impl PeerClient {
         };
         let response = self.validate_response(&request, response)?;
         self.metrics.heartbeat_rtt.observe(now.saturating_sub(sent));
-        if matches!(response, AppendEntriesResponse::HigherVote(_)) {
+        if matches!(response, AppendResponse::HigherVote(_)) {
             self.metrics.heartbeat_misses.increment(MissReason::HigherVote);
         }
         self.record_contact(&request, &response, sent);
@@ -318,10 +300,10 @@ impl PeerClient {
     fn record_contact(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
-        response: &AppendEntriesResponse<TypeConfig>,
+        response: &AppendResponse,
         sent: Duration,
     ) {
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+        if !matches!(response, AppendResponse::HigherVote(_)) {
             let term = Term::new(request.vote.leader_id.term);
             self.shared.followers.record_contact(self.target, term, sent);
         }
@@ -385,13 +367,11 @@ fn rpc_error(error: &PeerError) -> RPCError<TypeConfig> {
     }
 }
 
-fn ack_result_from_response(response: &AppendEntriesResponse<TypeConfig>) -> AckResult {
+fn ack_result_from_response(response: &AppendResponse) -> AckResult {
     match response {
-        AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
-            AckResult::Success
-        }
-        AppendEntriesResponse::Conflict => AckResult::Conflict,
-        AppendEntriesResponse::HigherVote(_) => AckResult::HigherVote,
+        AppendResponse::Success => AckResult::Success,
+        AppendResponse::Conflict => AckResult::Conflict,
+        AppendResponse::HigherVote(_) => AckResult::HigherVote,
     }
 }
 
@@ -418,9 +398,11 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        match self.kind {
+        _option: RPCOption,
+    ) -> AppendStreamItem {
+        let previous = request.prev_log_id;
+        let end = request.entries.last().map(|entry| entry.log_id).or(previous);
+        let response = match self.kind {
             ClientKind::Log => {
                 let sent = self.now();
                 let last = request.entries.last().map(|entry| entry.log_id.index);
@@ -432,10 +414,18 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                         self.pacing.delay_after_entries(last, count, committed.index, elapsed);
                     super::pacing::pause(pause).await;
                 }
-                Ok(response)
+                response
             }
-            ClientKind::Heartbeat => self.heartbeat(request, option.hard_ttl()).await,
-        }
+            ClientKind::Heartbeat => self.heartbeat(request).await?,
+        };
+        Ok(match response {
+            AppendResponse::Success => Ok(end),
+            // `validate_response` has refused a conflict without a previous entry.
+            AppendResponse::Conflict => {
+                Err(AppendError::Conflict { log_id: previous.unwrap_or(log_id(0, 0)), hint: None })
+            }
+            AppendResponse::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+        })
     }
 
     fn stream_append<S>(&mut self, messages: S, option: RPCOption) -> AppendStream<'_>

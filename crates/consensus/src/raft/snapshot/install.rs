@@ -134,7 +134,6 @@ impl Raft {
             return Ok(());
         }
         self.truncate_uncommitted(vote, meta.last_log_id).await?;
-        self.advance_commit(vote, meta.last_log_id).await?;
         let snapshot = openraft::Snapshot { meta, snapshot };
         let installed = self.inner.openraft.install_full_snapshot(vote, snapshot).await;
         if installed.map_err(stopped_refusal)?.vote == vote {
@@ -166,22 +165,8 @@ impl Raft {
         let prev_log_id = Some(LogId { index, ..covered });
         let (entries, leader_commit) = (Vec::new(), None);
         let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
-        self.inner.openraft.append_entries(request).await.map_err(stopped_refusal)?;
-        Ok(())
-    }
-
-    /// Tells openraft that everything up to the end of the snapshot is committed.
-    ///
-    /// This node may have later entries from that leader, without knowing that they are committed.
-    /// openraft would then install the snapshot, and take its end for the end of the log
-    /// (docs/openraft.md). With this message openraft first applies its own entries, and finds that
-    /// it does not need the snapshot.
-    async fn advance_commit(&self, vote: Vote, committed: Option<LogId>) -> Result<(), Refusal> {
-        // Like a heartbeat to a node whose log is not known. If the message named an entry that
-        // this node lacks, openraft would truncate its log at the wrong place.
-        let (prev_log_id, entries) = (None, Vec::new());
-        let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: committed };
-        self.inner.openraft.append_entries(request).await.map_err(stopped_refusal)?;
+        let _response =
+            self.inner.openraft.append_entries(request).await.map_err(stopped_refusal)?;
         Ok(())
     }
 

@@ -141,7 +141,7 @@ fn decode(bytes: Bytes) -> Result<LogEntry, ReadLogError> {
             let name = |id: u64| membership.get_node(&id).map(|node| node.name.clone());
             EntryKind::Membership {
                 voters: membership.voter_ids().filter_map(name).collect(),
-                learners: membership.learner_ids().filter_map(name).collect(),
+                learners: membership.non_write_voter_ids().filter_map(name).collect(),
             }
         }
     };
