@@ -36,7 +36,15 @@ const RESTRICTED: &[(&str, &[&str])] = &[
         "hyper_util",
         &["src/api/server/listener.rs", "src/api/server/http2.rs", "crates/cli/src/bench/"],
     ),
-    ("prost", &["src/api/etcd/", "src/api/common/proposals/messages.rs", "crates/etcd-snapshot/"]),
+    (
+        "prost",
+        &[
+            "src/api/etcd/",
+            "src/api/common/proposals/messages.rs",
+            "crates/consensus/src/raft/",
+            "crates/etcd-snapshot/",
+        ],
+    ),
     ("reqwest", &["crates/peer/src/", "crates/telemetry/src/traces/otlp.rs", "clients/rust/src/"]),
     (
         "std::fs",

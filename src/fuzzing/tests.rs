@@ -127,7 +127,7 @@ fn write_message_seeds() {
     }
     let response = r#"{"node":"n","cluster_id":null,"is_initialized":true,"membership":"member"}"#;
     write_seed("peer_messages", "answer", format!("\x0c{response}").as_bytes());
-    write_seed("peer_messages", "envelope", b"\x0eBPM\x02");
+    write_seed("peer_messages", "envelope", b"\x0eBPM\x03");
 }
 
 fn write_command_seeds() {

@@ -7,7 +7,7 @@ use bitacora_peer::envelope::{self, NodeIdentity};
 use bitacora_types::{ClusterId, RaftId};
 use serde_json::{Value as Json, json};
 
-use crate::support;
+use crate::support::{self, peer_messages};
 use support::cluster::{Cluster, Node};
 use support::http::{Connection, Request, Response, delete, get, post, put};
 use support::{WAIT_TIMEOUT, consistently, eventually};
@@ -602,14 +602,14 @@ fn messages_for_another_cluster_or_node_or_of_another_version_are_refused() {
                 assert_problem(&response, 421, "wrong_cluster");
                 let response = node.send(&post(route, misaddressed.seal(b"")));
                 assert_problem(&response, 421, "wrong_node");
-                for version in [0, 2, 255] {
+                for version in [0, 2, 4, 255] {
                     let mut old = right.seal(b"");
                     old[3] = version;
                     assert_problem(&node.send(&post(route, old)), 400, "bad_peer_message");
                 }
             }
             let counted = refused() - before;
-            assert_eq!(counted, 5.0 * PEER_ROUTES.len() as f64, "each refusal is counted");
+            assert_eq!(counted, 6.0 * PEER_ROUTES.len() as f64, "each refusal is counted");
         }
     });
 }
@@ -644,7 +644,7 @@ fn garbage_and_truncated_envelopes_are_refused_on_every_peer_route() {
             let sealed = FakePeer::new(cluster, node).seal(b"");
             let mut connection = Connection::open(node.port).unwrap();
             for route in PEER_ROUTES {
-                for cut in 0..=sealed.len() {
+                for cut in 0..sealed.len() {
                     let response = connection.exchange(&post(route, &sealed[..cut])).unwrap();
                     assert_problem(&response, 400, "bad_peer_message");
                 }
@@ -669,56 +669,31 @@ fn garbage() -> Vec<Vec<u8>> {
         vec![0; 36],
         vec![0xff; 36],
         vec![0xff; 4096],
-        b"BPM\x02".to_vec(),
+        b"BPM\x03".to_vec(),
         b"GET / HTTP/1.1\r\n\r\n".to_vec(),
     ]
 }
 
-/// Forged bodies: lengths and counts far larger than the data, unknown flags, and trailing bytes.
+/// Bodies that are not protobuf.
+fn malformed_bodies() -> Vec<Vec<u8>> {
+    let too_long = vec![0x2a, 0xff, 0xff, 0xff, 0xff, 0x0f];
+    let nested_groups = vec![0x7b; 100_000];
+    vec![too_long, nested_groups, vec![1, 1], vec![2; 64], vec![0xff; 64]]
+}
+
+/// Forged bodies: no vote, and numbers, lengths and counts that are far too large.
 fn forgeries() -> Vec<Vec<u8>> {
-    let vote = |term: u64, committed: u8| {
-        let mut vote = vec![1];
-        vote.extend(term.to_le_bytes());
-        vote.extend(1_u64.to_le_bytes());
-        vote.push(committed);
-        vote
-    };
-    let with = |tail: &[&[u8]]| {
-        let mut body = vote(u64::MAX, 1);
-        tail.iter().for_each(|part| body.extend_from_slice(part));
-        body
-    };
-    let count = u32::MAX.to_le_bytes();
-    let none: &[u8] = &[0];
-    let age = &[0, 0, 0, 0];
-    // The first body announces 4,294,967,295 entries and has none. The second announces an entry of
-    // 4 GiB and has four bytes.
-    let many = with(&[none, none, age, &count]);
-    let long = with(&[none, none, age, &1_u32.to_le_bytes(), &count, b"abcd"]);
+    let with = |field| [peer_messages::vote(0, 9, true), field].concat();
     // A membership entry that announces 255 configs of 65535 voters each, and has none.
-    let mut entry = vec![1, 2];
-    entry.extend([0; 16]);
-    entry.extend([255, 0xff, 0xff]);
-    let length = u32::try_from(entry.len()).unwrap().to_le_bytes();
-    let voters = with(&[none, none, age, &1_u32.to_le_bytes(), &length, &entry]);
-    // A snapshot chunk with impossible lengths.
-    let chunk = with(&[&count, &[0xff; 64]]);
-    let mut bodies = vec![
-        many,
-        long,
-        voters,
-        chunk,
-        vote(u64::MAX, 7),
-        vec![1, 1],
-        vec![2; 64],
-        vec![0xff; 64],
-        vec![1; 100_000],
-        with(&[&[9]]),
-    ];
-    let mut left_over = vote(0, 0);
-    left_over.extend([0, 1, 2, 3, 4, 5, 6]);
-    bodies.push(left_over);
-    bodies
+    let voters = [&[21, 0, 0, 0, 1, 2][..], &[0; 16], &[0xff; 3]].concat();
+    vec![
+        Vec::new(),
+        peer_messages::vote(u64::MAX, 1, true),
+        with(peer_messages::log_id(2, (1, u64::MAX))),
+        with(peer_messages::bytes(2, &[0xff; 64])),
+        with(peer_messages::bytes(5, b"\xff\xff\xff\xffabcd")),
+        with(peer_messages::bytes(5, &voters)),
+    ]
 }
 
 #[test]
@@ -727,7 +702,9 @@ fn a_valid_envelope_with_a_forged_body_is_refused_and_leaves_the_term_unchanged(
         for node in &cluster.nodes {
             let peer = FakePeer::new(cluster, node);
             for route in PEER_ROUTES {
-                for (number, body) in forgeries().iter().enumerate() {
+                // That request has no fields, so it ignores all.
+                let forged = if route == "/read-index" { Vec::new() } else { forgeries() };
+                for (number, body) in malformed_bodies().iter().chain(&forged).enumerate() {
                     let response = node.send(&post(route, peer.seal(body)));
                     assert_eq!(response.status, 400, "{route}, forgery {number}: {response}");
                     assert_problem(&response, 400, "bad_peer_message");
@@ -743,15 +720,8 @@ fn non_contiguous_entries_are_refused() {
         for node in &cluster.nodes {
             let peer = FakePeer::new(cluster, node);
             // An old vote, no previous entry, and one blank entry at index 7.
-            let mut body = vec![1];
-            body.extend([0; 16]);
-            body.extend([1, 0, 0, 0, 0, 0, 0]);
-            body.extend(1_u32.to_le_bytes());
-            let mut entry = vec![1, 0];
-            entry.extend(0_u64.to_le_bytes());
-            entry.extend(7_u64.to_le_bytes());
-            body.extend(u32::try_from(entry.len()).unwrap().to_le_bytes());
-            body.extend(entry);
+            let vote = peer_messages::vote(0, peer.from.get(), true);
+            let body = [vote, peer_messages::blank_entries(0, 7..8)].concat();
             for route in ["/append", "/heartbeat"] {
                 let response = node.send(&post(route, peer.seal(&body)));
                 assert_problem(&response, 400, "bad_peer_message");

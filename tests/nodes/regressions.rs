@@ -10,6 +10,7 @@ use serde_json::{Value as Json, json};
 use crate::support;
 use support::cluster::{Cluster, Node};
 use support::http::{Connection, Request, Response, delete, get, post, put};
+use support::peer_messages::{DURABLE, blank_entries, bytes, chunk_response, log_id, number, vote};
 use support::process::command;
 use support::{BITACORA, WAIT_TIMEOUT, eventually};
 
@@ -82,39 +83,17 @@ impl PeerLink {
 
     /// Builds entries without a command that a leader of `term` appends after the entry at
     /// `before`, which is the last committed entry.
-    fn entries(&self, term: u64, before: (u64, u64), count: u32) -> Vec<u8> {
-        let log_id = |(term, index): (u64, u64)| [term.to_le_bytes(), index.to_le_bytes()].concat();
-        let mut body = vec![1];
-        body.extend(log_id((term, self.from)));
-        body.push(1);
-        for _ in ["the entry before", "the leader's commit"] {
-            body.push(1);
-            body.extend(log_id(before));
-        }
-        body.extend(0_u32.to_le_bytes());
-        body.extend(count.to_le_bytes());
-        for offset in 1..=u64::from(count) {
-            body.extend(18_u32.to_le_bytes());
-            body.extend([1, 0]);
-            body.extend(log_id((term, before.1 + offset)));
-        }
-        self.seal(&body)
+    fn entries(&self, term: u64, before: (u64, u64), count: u64) -> Vec<u8> {
+        let entries = blank_entries(term, before.1 + 1..=before.1 + count);
+        let vote = vote(term, self.from, true);
+        self.seal(&[vote, log_id(2, before), log_id(3, before), entries].concat())
     }
 
     /// Builds a snapshot chunk that a leader of `term` sends, and that covers entries up to
     /// `last`.
     fn snapshot(&self, term: u64, last: (u64, u64), total: u64, chunk: &[u8]) -> Vec<u8> {
-        let meta = snapshot_meta(last);
-        let mut body = vec![1];
-        body.extend(term.to_le_bytes());
-        body.extend(self.from.to_le_bytes());
-        body.push(1);
-        body.extend(u32::try_from(meta.len()).unwrap().to_le_bytes());
-        body.extend(meta);
-        body.extend(0_u64.to_le_bytes());
-        body.extend(total.to_le_bytes());
-        body.extend(chunk);
-        self.seal(&body)
+        let (vote, meta) = (vote(term, self.from, true), bytes(2, &snapshot_meta(last)));
+        self.seal(&[vote, meta, number(4, total), bytes(5, chunk)].concat())
     }
 
     /// Builds this node's message to a node that has just started: it reports no lost entries.
@@ -127,12 +106,7 @@ impl PeerLink {
 
     /// Builds a candidate's vote request.
     fn vote(&self, term: u64, candidate: u64) -> Vec<u8> {
-        let mut body = vec![1];
-        body.extend(term.to_le_bytes());
-        body.extend(candidate.to_le_bytes());
-        // Not committed; no last entry; no leadership transfer.
-        body.extend([0, 0, 0]);
-        self.seal(&body)
+        self.seal(&vote(term, candidate, false))
     }
 }
 
@@ -333,7 +307,7 @@ fn a_snapshot_behind_the_followers_log_does_not_crash_it() {
     cluster.nodes[other].kill();
     let node = &cluster.nodes[follower];
     let response = node.send(&post("/append", link.entries(term, last, 3))).expect_status(200);
-    assert_eq!(response.body, [1, 0], "all of it is on disk");
+    assert_eq!(response.body, DURABLE, "all of it is on disk");
 
     // The first two of these three entries are now committed and in a snapshot.
     install_snapshot(node, &link, term, (term, last.1 + 2));
@@ -342,10 +316,10 @@ fn a_snapshot_behind_the_followers_log_does_not_crash_it() {
 /// Sends a snapshot chunk as a leader does: again, while the node is still decoding, or has not
 /// yet synced its log.
 fn send_snapshot(node: &Node, message: &[u8]) -> Response {
-    const STILL_DECODING: u8 = 1;
     eventually("the snapshot is decoded", WAIT_TIMEOUT, || {
         let response = node.send(&post("/snapshot", message.to_vec()));
-        let should_retry = response.status == 200 && response.body.get(1) == Some(&STILL_DECODING);
+        let should_retry =
+            response.status == 200 && chunk_response(&response.body).decoded_bytes.is_some();
         (!should_retry).then_some(response)
     })
 }
@@ -360,8 +334,7 @@ fn install_snapshot(node: &Node, link: &PeerLink, term: u64, covered: (u64, u64)
     let total = bytes.len() as u64;
     let message = link.snapshot(term, covered, total, &bytes);
     let response = send_snapshot(node, &message).expect_status(200);
-    let next = response.body.last_chunk::<8>().map(|next| u64::from_le_bytes(*next));
-    assert_eq!(next, Some(total));
+    assert_eq!(chunk_response(&response.body).next_offset, total);
     let applied = || node.try_heartbeat().filter(|beat| beat["applied_index"] == covered.1);
     eventually("what the snapshot covers is applied", WAIT_TIMEOUT, applied);
 }
@@ -384,11 +357,11 @@ fn uncommitted_entries_are_discarded_when_a_snapshot_extends_past_them() {
     // these entries. Its log has entries of the first term in their place, and more.
     let response =
         node.send(&post("/append", second.entries(term + 1, last, 3))).expect_status(200);
-    assert_eq!(response.body, [1, 0], "all of it is on disk");
+    assert_eq!(response.body, DURABLE, "all of it is on disk");
     let covered = (last.0, last.1 + 10);
     install_snapshot(node, &third, term + 2, covered);
     let next = third.entries(term + 2, covered, 1);
-    assert_eq!(node.send(&post("/append", next.clone())).expect_status(200).body, [1, 0]);
+    assert_eq!(node.send(&post("/append", next.clone())).expect_status(200).body, DURABLE);
 
     cluster.nodes[follower].kill();
     cluster.nodes[follower].start();
@@ -401,7 +374,7 @@ fn uncommitted_entries_are_discarded_when_a_snapshot_extends_past_them() {
     let replicate =
         || node.try_send(&post("/append", next.clone())).ok().filter(|it| it.status == 200);
     let response = eventually("it accepts entries again", WAIT_TIMEOUT, replicate);
-    assert_eq!(response.body, [1, 0]);
+    assert_eq!(response.body, DURABLE);
 }
 
 #[test]
@@ -426,8 +399,7 @@ fn an_aborted_snapshot_transfer_does_not_block_the_next_one() {
     // Send a larger snapshot later.
     let message = link.snapshot(link.term, (link.term, 2_000_000), 2 * total, &chunk);
     let response = send_snapshot(node, &message).expect_status(200);
-    let next = response.body.last_chunk::<8>().map(|next| u64::from_le_bytes(*next));
-    assert_eq!(next, Some(chunk.len() as u64));
+    assert_eq!(chunk_response(&response.body).next_offset, chunk.len() as u64);
     assert_all_accept_writes(&cluster);
     assert_eq!(terms(&cluster), before, "a node exited or an election began");
 }

@@ -81,8 +81,8 @@ fn the_leader_backs_off_whatever_the_follower_responds() {
     cluster.nodes[gone].stop();
     let fake = FakeFollower::bind(cluster.nodes[gone].port);
     let responses: [(&str, u16, &[u8]); 6] = [
-        ("log conflict", 200, &[1, 2]),
-        ("nothing appended", 200, &[1, 1, 0]),
+        ("log conflict", 200, &[8, 0]),
+        ("only an unknown field", 200, &[0x78, 1]),
         ("garbage", 200, b"hello"),
         ("empty", 200, b""),
         ("unavailable", 503, b"{}"),

@@ -11,11 +11,24 @@ use bitacora_types::RaftId;
 use crate::host::{NodeInternals, Process};
 use crate::net::SimResponse;
 use crate::plan::Plan;
-use crate::wal_driver::decode_term;
 
 /// Number of voter sets to remember. A change of voters takes effect when it is proposed, but the
 /// previous voters may have committed the entries before it.
 const VOTER_SETS_MAX: usize = 4;
+
+#[derive(prost::Message)]
+struct VoteResponse {
+    #[prost(message, optional, tag = "1")]
+    vote: Option<Vote>,
+    #[prost(bool, tag = "3")]
+    is_granted: bool,
+}
+
+#[derive(prost::Message)]
+struct Vote {
+    #[prost(uint64, tag = "1")]
+    term: u64,
+}
 
 /// What is known about a node, across all its processes.
 #[derive(Default)]
@@ -189,13 +202,16 @@ impl InvariantChecker {
 
     /// Called for each response to a candidate. A vote that is granted must be on the node's disk.
     pub fn check_vote(&self, node: usize, response: &SimResponse) {
-        let is_granted = response.status == 200 && response.body.last() == Some(&1);
+        let Ok(VoteResponse { vote: Some(Vote { term }), is_granted }) =
+            prost::Message::decode(response.body.clone())
+        else {
+            return;
+        };
         let mut state = self.0.lock().unwrap();
         let Some(internals) = state.nodes[node].internals.clone().filter(|_| is_granted) else {
             return;
         };
         let synced = internals.lock().unwrap().synced_term.load(Ordering::Relaxed);
-        let term = decode_term(&response.body);
         if synced < term {
             state.report_violation(format!(
                 "{node} voted in term {term}, but its disk has term {synced}"

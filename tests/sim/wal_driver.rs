@@ -34,8 +34,8 @@ pub struct WalDisk {
     pub synced_term: Arc<AtomicU64>,
 }
 
-/// The term of an encoded vote, or of the response to a candidate. It follows one byte of version.
-pub fn decode_term(vote: &[u8]) -> u64 {
+/// The term of an encoded vote. It follows one byte of version.
+fn decode_term(vote: &[u8]) -> u64 {
     u64::from_le_bytes(vote[1..9].try_into().unwrap())
 }
 

@@ -32,6 +32,7 @@ pub mod history;
 pub mod http;
 pub mod load;
 pub mod netns;
+pub mod peer_messages;
 pub mod ports;
 pub mod process;
 pub mod secret;

@@ -2,7 +2,8 @@
 //! entries.
 //!
 //! They are JSON messages of the kind [`Rpc::Control`], without an envelope: a node that joins has
-//! no identity yet.
+//! no identity yet. A receiver ignores fields that it does not know, so a release may add optional
+//! ones.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,7 +26,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A control request.
 #[derive(Serialize, Deserialize)]
-#[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
+#[serde(tag = "type", rename_all = "snake_case")]
 pub(crate) enum ControlRequest {
     /// Which node are you, and which cluster do you belong to?
     Hello,
@@ -73,7 +74,6 @@ pub(crate) struct LeaseRecord(pub(crate) u64, pub(crate) u64, pub(crate) u64);
 
 /// What a node knows about the disks of all members.
 #[derive(Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub(crate) struct DurabilityReport {
     pub(crate) raft_id: u64,
     pub(crate) url: String,
@@ -88,7 +88,6 @@ pub(crate) struct DurabilityReport {
 
 /// The leader of a term.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub(crate) struct TermLeader {
     pub(crate) term: u64,
     pub(crate) raft_id: u64,
@@ -96,7 +95,6 @@ pub(crate) struct TermLeader {
 
 /// A committed entry that a member has on its disk, with all entries before it.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub(crate) struct Acknowledgement {
     pub(crate) raft_id: u64,
     pub(crate) term: u64,
@@ -105,7 +103,6 @@ pub(crate) struct Acknowledgement {
 
 /// The addresses that a member advertises.
 #[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub(crate) struct ReportedAddress {
     /// Its URL for other nodes.
     pub(crate) url: String,

@@ -123,7 +123,6 @@ struct Versioned {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub(crate) struct MemberRecord {
     pub(crate) raft_id: u64,
     pub(crate) name: String,

@@ -12,7 +12,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{Refusal, RefusalReason};
 
 /// Magic and version.
-const MAGIC: &[u8; 4] = b"BPM\x02";
+const MAGIC: &[u8; 4] = b"BPM\x03";
 /// Bytes before the body.
 const ENVELOPE_BYTES: usize = 4 + 16 + 8 + 8;
 
@@ -44,7 +44,7 @@ pub fn open(me: NodeIdentity, sealed: &Bytes) -> Result<(RaftId, Bytes), Refusal
     };
     if magic != MAGIC {
         return Err(malformed(
-            "a message between nodes begins with BPM and version 2; clients write with POST /write \
+            "a message between nodes begins with BPM and version 3; clients write with POST /write \
              or /escribir",
         ));
     }

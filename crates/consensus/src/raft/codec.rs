@@ -1,6 +1,6 @@
 //! The binary format of entries, votes and memberships, for the log, the network and snapshots.
 //! `docs/formats.md` describes it. `messages` has the format of messages between nodes.
-//! Every message starts with a version byte. Numbers are little endian. Decoding checks every
+//! Every item starts with a version byte. Numbers are little endian. Decoding checks every
 //! length before it reads, refuses bytes that are left over, and never panics.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,8 +14,8 @@ use super::types::{
     log_id, position,
 };
 
-/// Version of everything in this file and in `messages`.
-pub(super) const VERSION: u8 = 1;
+/// Version of everything in this file.
+const VERSION: u8 = 1;
 
 /// Why bytes cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -40,6 +40,12 @@ pub enum CodecError {
         /// Its value.
         found: u64,
     },
+    /// They are not protobuf.
+    #[error(transparent)]
+    Protobuf(#[from] prost::DecodeError),
+    /// A required field is absent.
+    #[error("the {0} is missing")]
+    Missing(&'static str),
     /// A name, a URL or a set of voters is not valid.
     #[error("the membership is not valid: {0}")]
     Membership(String),
@@ -83,7 +89,7 @@ pub(super) fn take_bytes(bytes: &mut Bytes, length: usize) -> Result<Bytes> {
     Ok(bytes.split_to(length))
 }
 
-pub(super) fn get_flag(bytes: &mut Bytes, what: &'static str) -> Result<bool> {
+fn get_flag(bytes: &mut Bytes, what: &'static str) -> Result<bool> {
     match bytes.try_get_u8()? {
         0 => Ok(false),
         1 => Ok(true),
@@ -96,21 +102,21 @@ pub(super) fn get_flag(bytes: &mut Bytes, what: &'static str) -> Result<bool> {
 const TERM_MAX: u64 = 1 << 48;
 const INDEX_MAX: u64 = 1 << 56;
 
-fn get_term(bytes: &mut Bytes) -> Result<u64> {
-    match bytes.try_get_u64_le()? {
+pub(super) fn checked_term(term: u64) -> Result<u64> {
+    match term {
         term if term < TERM_MAX => Ok(term),
         found => Err(CodecError::InvalidValue { what: "a term", found }),
     }
 }
 
-pub(super) fn put_vote(out: &mut BytesMut, vote: &Vote) {
+fn put_vote(out: &mut BytesMut, vote: &Vote) {
     out.put_u64_le(vote.leader_id.term);
     out.put_u64_le(vote.leader_id.voted_for);
     out.put_u8(u8::from(vote.committed));
 }
 
-pub(super) fn get_vote(bytes: &mut Bytes) -> Result<Vote> {
-    let (term, voted_for) = (get_term(bytes)?, bytes.try_get_u64_le()?);
+fn get_vote(bytes: &mut Bytes) -> Result<Vote> {
+    let (term, voted_for) = (checked_term(bytes.try_get_u64_le()?)?, bytes.try_get_u64_le()?);
     let committed = get_flag(bytes, "a vote's committed flag")?;
     Ok(Vote { leader_id: LeaderId { term, voted_for }, committed })
 }
@@ -121,26 +127,29 @@ pub(super) fn put_log_id(out: &mut BytesMut, id: LogId) {
 }
 
 pub(super) fn get_log_id(bytes: &mut Bytes) -> Result<LogId> {
-    let term = get_term(bytes)?;
-    match bytes.try_get_u64_le()? {
-        index if index < INDEX_MAX => Ok(log_id(term, index)),
+    checked_log_id(bytes.try_get_u64_le()?, bytes.try_get_u64_le()?)
+}
+
+pub(super) fn checked_log_id(term: u64, index: u64) -> Result<LogId> {
+    match index {
+        index if index < INDEX_MAX => Ok(log_id(checked_term(term)?, index)),
         found => Err(CodecError::InvalidValue { what: "an index", found }),
     }
 }
 
 /// The position that another node has sent as two numbers. `None` if a number is too large.
 pub(crate) fn checked_position(term: u64, index: u64) -> Option<Position> {
-    (term < TERM_MAX && index < INDEX_MAX).then(|| position(log_id(term, index)))
+    checked_log_id(term, index).ok().map(position)
 }
 
-pub(super) fn put_optional_log_id(out: &mut BytesMut, id: Option<LogId>) {
+fn put_optional_log_id(out: &mut BytesMut, id: Option<LogId>) {
     out.put_u8(u8::from(id.is_some()));
     if let Some(id) = id {
         put_log_id(out, id);
     }
 }
 
-pub(super) fn get_optional_log_id(bytes: &mut Bytes) -> Result<Option<LogId>> {
+fn get_optional_log_id(bytes: &mut Bytes) -> Result<Option<LogId>> {
     if get_flag(bytes, "a position's flag")? { Ok(Some(get_log_id(bytes)?)) } else { Ok(None) }
 }
 
@@ -324,7 +333,7 @@ mod tests {
     use super::super::types::TypeConfig;
     use super::*;
     use crate::raft::network::messages::{
-        AppendMessage, AppendResponse, ChunkResponse, NO_QUORUM_YET, SnapshotChunk, decode_append,
+        AppendMessage, AppendResponse, ChunkResponse, SnapshotChunk, decode_append,
         decode_append_response, decode_chunk, decode_chunk_response, decode_transfer_leader,
         decode_vote_request, decode_vote_response, encode_append, encode_append_response,
         encode_chunk, encode_chunk_response, encode_transfer_leader, encode_vote_request,
@@ -375,7 +384,7 @@ mod tests {
         let vote_request = VoteRequest {
             vote: vote(false),
             last_log_id: Some(log_id(2, 7)),
-            leadership_transfer_from: None,
+            leadership_transfer_from: Some(vote(true)),
         };
         let vote_response =
             VoteResponse { vote: vote(false), vote_granted: true, last_log_id: Some(log_id(2, 7)) };
@@ -446,24 +455,24 @@ mod tests {
     }
 
     #[test]
-    fn truncated_messages_are_refused_without_panic() {
+    fn messages_may_have_new_fields_but_not_lack_bytes() {
+        const FIELD_15: &[u8] = b"\x7a\x03new";
         for (name, bytes) in messages() {
-            for length in 0..bytes.len() {
-                let cut = bytes.slice(..length);
-                let refused = match name {
-                    "append" => decode_append(cut).is_err(),
-                    "vote_request" => decode_vote_request(cut).is_err(),
-                    "vote_response" => decode_vote_response(cut).is_err(),
-                    "transfer" => decode_transfer_leader(cut).is_err(),
-                    "snapshot_answer" | "snapshot_decoding" => decode_chunk_response(cut).is_err(),
-                    "log_id" => decode_log_id(cut).is_err(),
-                    "vote" => decode_vote(cut).is_err(),
-                    // The bytes of a chunk have no length of their own: they end with the message.
-                    "snapshot_chunk" => decode_chunk(cut).is_err() || length >= bytes.len() - 4,
-                    _ => decode_append_response(cut).is_err(),
-                };
-                assert!(refused, "{name} cut at {length}");
-            }
+            let is_valid = |bytes| match name {
+                "append" => decode_append(bytes).is_ok(),
+                "vote_request" => decode_vote_request(bytes).is_ok(),
+                "vote_response" => decode_vote_response(bytes).is_ok(),
+                "transfer" => decode_transfer_leader(bytes).is_ok(),
+                "snapshot_answer" | "snapshot_decoding" => decode_chunk_response(bytes).is_ok(),
+                "log_id" => decode_log_id(bytes).is_ok(),
+                "vote" => decode_vote(bytes).is_ok(),
+                "snapshot_chunk" => decode_chunk(bytes).is_ok(),
+                _ => decode_append_response(bytes).is_ok(),
+            };
+            let is_message = !matches!(name, "log_id" | "vote");
+            assert_eq!(is_valid([&bytes, FIELD_15].concat().into()), is_message, "{name}");
+            assert!(!is_valid(bytes.slice(..bytes.len() - 1)), "{name}");
+            assert!(!is_valid(Bytes::new()), "{name}");
         }
     }
 
@@ -579,7 +588,7 @@ mod tests {
             (vote, previous, term) in (any_vote(), proptest::option::of(any_log_id()), 0..TERM_MAX),
             payloads in vec(any_payload(), 0..5),
             (meta, part) in (any_meta(), vec(any::<u8>(), 0..100)),
-            age_ms in proptest::option::of(0..NO_QUORUM_YET),
+            age_ms in proptest::option::of(0..u32::MAX),
         ) {
             prop_assert_eq!(decode_snapshot_meta(encode_snapshot_meta(&meta)), Ok(meta.clone()));
             let bytes = Bytes::from(part);

@@ -44,31 +44,31 @@ pub(crate) fn check_message(kind: u8, body: &Bytes) {
         1 => {
             check_round_trip(
                 body,
-                true,
+                false,
                 messages::decode_append_response,
                 messages::encode_append_response,
             );
         }
         2 => check_round_trip(
             body,
-            true,
+            false,
             messages::decode_vote_request,
             messages::encode_vote_request,
         ),
         3 => check_round_trip(
             body,
-            true,
+            false,
             messages::decode_vote_response,
             messages::encode_vote_response,
         ),
         4 => check_round_trip(
             body,
-            true,
+            false,
             messages::decode_transfer_leader,
             messages::encode_transfer_leader,
         ),
         5 => check_round_trip(body, false, messages::decode_chunk, messages::encode_chunk),
-        6 => check_round_trip(body, true, messages::decode_chunk_response, |(vote, progress)| {
+        6 => check_round_trip(body, false, messages::decode_chunk_response, |(vote, progress)| {
             messages::encode_chunk_response(vote, *progress)
         }),
         7 => check_round_trip(body, true, codec::decode_log_id, |id| codec::encode_log_id(*id)),
@@ -78,7 +78,7 @@ pub(crate) fn check_message(kind: u8, body: &Bytes) {
         }
         15 => check_round_trip(
             body,
-            true,
+            false,
             messages::decode_read_index_response,
             messages::encode_read_index_response,
         ),

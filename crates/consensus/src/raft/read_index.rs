@@ -49,7 +49,7 @@ impl Raft {
 
     async fn send_read_index_request(&self, leader: &Member) -> BarrierResult {
         let (context, timeout) = (self.context(), self.timing().election_timeout_min);
-        let body = envelope::seal(context.me, leader.node, &messages::encode_read_index_request());
+        let body = envelope::seal(context.me, leader.node, &[]);
         let call = context.transport.call(&leader.url, Message::new(Rpc::ReadIndex, body), timeout);
         let is_replaced = |status: &Status| {
             status.successor.or(status.leader).is_some_and(|current| current != leader.node)

@@ -5,3 +5,4 @@ pub(crate) mod inbound;
 pub(crate) mod messages;
 pub(crate) mod outbound;
 pub(crate) mod pacing;
+mod proto;

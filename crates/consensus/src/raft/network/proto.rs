@@ -1,0 +1,122 @@
+//! Raft messages in protobuf. A receiver ignores fields that it does not know, so a release may add
+//! optional ones. Never change or reuse a tag.
+
+use bytes::Bytes;
+use prost::Message;
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Vote {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(uint64, tag = "2")]
+    pub raft_id: u64,
+    /// Whether a majority has elected that node.
+    #[prost(bool, tag = "3")]
+    pub is_committed: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct LogId {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+}
+
+/// `/append`, and `/heartbeat` without entries.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct AppendRequest {
+    #[prost(message, optional, tag = "1")]
+    pub vote: Option<Vote>,
+    #[prost(message, optional, tag = "2")]
+    pub previous: Option<LogId>,
+    #[prost(message, optional, tag = "3")]
+    pub committed: Option<LogId>,
+    /// Time since a majority responded to the leader, if one has in its term.
+    #[prost(uint64, optional, tag = "4")]
+    pub quorum_age_ms: Option<u64>,
+    /// Each is a little-endian `u32` length and an entry as in the log. A repeated field of empty
+    /// entries would take 16 times its size in memory.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub entries: Bytes,
+}
+
+/// Has one of its first two fields, so that an empty body acknowledges nothing.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct AppendResponse {
+    /// False if the previous entry does not match.
+    #[prost(bool, optional, tag = "1")]
+    pub is_durable: Option<bool>,
+    #[prost(message, optional, tag = "2")]
+    pub higher_vote: Option<Vote>,
+}
+
+/// `/vote` and `/pre-vote`.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct VoteRequest {
+    #[prost(message, optional, tag = "1")]
+    pub vote: Option<Vote>,
+    #[prost(message, optional, tag = "2")]
+    pub last: Option<LogId>,
+    /// The vote of the leader that has requested this election.
+    #[prost(message, optional, tag = "3")]
+    pub transfer_from: Option<Vote>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct VoteResponse {
+    #[prost(message, optional, tag = "1")]
+    pub vote: Option<Vote>,
+    #[prost(message, optional, tag = "2")]
+    pub last: Option<LogId>,
+    #[prost(bool, tag = "3")]
+    pub is_granted: bool,
+}
+
+/// `/transfer-leader`. The response is empty.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct TransferRequest {
+    #[prost(message, optional, tag = "1")]
+    pub vote: Option<Vote>,
+    #[prost(message, optional, tag = "2")]
+    pub last: Option<LogId>,
+    #[prost(uint64, tag = "3")]
+    pub successor: u64,
+}
+
+/// `/snapshot`.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ChunkRequest {
+    #[prost(message, optional, tag = "1")]
+    pub vote: Option<Vote>,
+    /// Encoded as in the snapshot.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub meta: Bytes,
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+    #[prost(uint64, tag = "4")]
+    pub total_bytes: u64,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub data: Bytes,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ChunkResponse {
+    #[prost(message, optional, tag = "1")]
+    pub vote: Option<Vote>,
+    #[prost(uint64, tag = "2")]
+    pub next_offset: u64,
+    /// Replaces `next_offset` from the last chunk until the snapshot is installed.
+    #[prost(uint64, optional, tag = "3")]
+    pub decoded_bytes: Option<u64>,
+}
+
+/// `/read-index`. The request is empty.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ReadIndexResponse {
+    #[prost(uint64, optional, tag = "1")]
+    pub index: Option<u64>,
+    /// Without an index: whether the node leads, but no majority confirms it.
+    #[prost(bool, tag = "2")]
+    pub lacks_quorum: bool,
+}
