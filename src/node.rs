@@ -3,6 +3,7 @@
 mod data_dir;
 pub mod environment;
 mod error;
+mod leader_probe;
 mod observer;
 pub mod quarantine;
 mod sampler;
@@ -325,7 +326,7 @@ impl Node {
         let address = NodeIdentity { cluster: identity.cluster, node: identity.node };
         let inbox = Inbox::new(Some(address), Arc::new(consensus.clone()));
         let inbox = inbox.with_faults(LinkFaults::new(self.faults.clone()));
-        drop(routes.send_replace(self.routes(store.clone(), inbox, auth_policy)));
+        drop(routes.send_replace(self.routes(&consensus.raft, store.clone(), inbox, auth_policy)));
         tracing::info!(
             event = "started",
             cluster_id = %identity.cluster,
@@ -517,14 +518,17 @@ impl Node {
         Ok(Consensus::start(parts).await?)
     }
 
-    fn routes(&self, store: Store, inbox: Inbox, auth_policy: AuthPolicy) -> Routes {
-        let forwarder = self.environment.forwarder(auth_policy.keyring());
+    fn routes(&self, raft: &Raft, store: Store, inbox: Inbox, auth_policy: AuthPolicy) -> Routes {
+        let election_timeout = self.config.timing.election_timeout_min;
+        let forwarder = self.environment.forwarder(auth_policy.keyring(), election_timeout);
+        let proxy = Proxy::new(forwarder, LinkFaults::new(self.faults.clone()));
+        leader_probe::spawn(raft.clone(), proxy.clone(), &self.tasks);
         Routes::new(App::new(api::AppParts {
             store,
             admission: self.admission.clone(),
             inbox,
             auth: auth_policy,
-            proxy: Proxy::new(forwarder, LinkFaults::new(self.faults.clone())),
+            proxy,
             config: self.config.clone(),
             node_info: self.me.clone(),
             metrics: self.metrics.clone(),

@@ -5,6 +5,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bitacora_consensus::Consensus;
 use bitacora_os::socket::enable_keepalive;
@@ -43,7 +44,11 @@ pub trait Environment: Send + Sync + 'static {
     fn transport(&self, thread: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport>;
 
     /// Creates the client that forwards requests to the leader, over TLS if there are keys.
-    fn forwarder(&self, keyring: Option<&Keyring>) -> Arc<dyn Forwarder>;
+    fn forwarder(
+        &self,
+        keyring: Option<&Keyring>,
+        election_timeout: Duration,
+    ) -> Arc<dyn Forwarder>;
 
     /// Listens on an address.
     fn listen(&self, address: SocketAddr) -> BoxFuture<io::Result<Listener>>;
@@ -95,8 +100,12 @@ impl Environment for SystemEnvironment {
         Arc::new(HttpTransport::new(thread, keyring, self.resolver.clone()))
     }
 
-    fn forwarder(&self, keyring: Option<&Keyring>) -> Arc<dyn Forwarder> {
-        Arc::new(HttpForwarder::new(keyring, self.resolver.clone()))
+    fn forwarder(
+        &self,
+        keyring: Option<&Keyring>,
+        election_timeout: Duration,
+    ) -> Arc<dyn Forwarder> {
+        Arc::new(HttpForwarder::new(keyring, self.resolver.clone(), election_timeout))
     }
 
     fn listen(&self, address: SocketAddr) -> BoxFuture<io::Result<Listener>> {
@@ -126,7 +135,6 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 #[cfg(test)]
 mod tests {
     use std::net::TcpStream;
-    use std::time::Duration;
 
     use super::*;
 

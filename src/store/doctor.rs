@@ -9,6 +9,7 @@
 //!   address, or if it acknowledges nothing to the leader.
 //! - DX3 While no majority responds, no finding tells the operator to empty a directory or to
 //!   remove a member. Data that only the missing nodes have would be lost.
+//! - A missing measurement never counts as a good one.
 
 mod member;
 mod options;
@@ -39,6 +40,9 @@ pub struct Report {
     pub lost_entries: Option<String>,
     /// Size of the data that it has quarantined after such a loss.
     pub quarantined_bytes: u64,
+    /// Why it cannot call its leader, although heartbeats arrive. Then it is not ready.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leader_call_error: Option<String>,
     /// What it waits for while it belongs to no cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<String>,
@@ -87,6 +91,8 @@ pub struct Report {
     pub sync_usual_ms: Option<f64>,
     /// Longest duration of a recent sync of its log.
     pub sync_worst_ms: Option<f64>,
+    /// How long entries have been waiting for a sync that has not finished.
+    pub sync_pending_ms: Option<f64>,
     /// 95th percentile of the recent delays of its runtime.
     pub runtime_late_p95_ms: Option<f64>,
     /// Longest recent delay of its runtime.
@@ -274,9 +280,9 @@ fn availability(
             "no_majority",
             format!("no writes: {responding} of {all} voters respond, and a majority is {quorum}"),
             format!(
-                "start at least {missing} of the missing nodes, each with its old disk. Until \
-                 then, do not change any data directory. If too many disks are permanently lost or \
-                 corrupt, {}",
+                "start at least {missing} of the missing nodes, each with its old disk. If they \
+                 run, query one of them: only the queried node may be cut off. Until then, do not \
+                 change any data directory. If too many disks are permanently lost or corrupt, {}",
                 recovery_advice(cluster, members)
             ),
         );
@@ -500,6 +506,7 @@ mod tests {
             lag_entries: 0,
             lag: Duration::ZERO,
             lag_bytes: Some(0),
+            is_blocked: false,
             catch_up: None,
         };
         MemberReport {

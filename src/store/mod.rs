@@ -276,12 +276,30 @@ impl Store {
         self.inner.consensus.raft.leader_lease()
     }
 
-    /// Whether this node can serve clients: it knows a leader with a majority, and has applied what
-    /// is committed.
+    /// Whether this node can serve clients: it is in sync, and can call its leader.
     ///
     /// # Errors
     /// Returns the reason why the node is not ready.
     pub fn readiness(&self) -> Result<(), String> {
+        self.check_in_sync()?;
+        self.leader_call_error().map_or(Ok(()), Err)
+    }
+
+    /// Why this node cannot call its leader, although heartbeats arrive.
+    pub fn leader_call_error(&self) -> Option<String> {
+        self.inner.consensus.raft.call_error(self.status().leader?)
+    }
+
+    /// How long the oldest entry that is not on this node's disk has been waiting for it.
+    pub fn sync_pending(&self) -> Option<Duration> {
+        self.inner.consensus.raft.sync_pending()
+    }
+
+    /// Whether this node knows a leader with a majority, and has applied what is committed.
+    ///
+    /// # Errors
+    /// Returns the reason why it does not.
+    pub fn check_in_sync(&self) -> Result<(), String> {
         let status = self.status();
         let lease = self.leader_lease();
         let me = self.identity().node;

@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use bitacora::node::environment::{Environment, Listener, SystemEnvironment};
 use bitacora::node::{self, NodeError};
@@ -51,8 +52,8 @@ impl Environment for Machine {
         transport
     }
 
-    fn forwarder(&self, keyring: Option<&Keyring>) -> Arc<dyn Forwarder> {
-        self.system.forwarder(keyring)
+    fn forwarder(&self, keyring: Option<&Keyring>, timeout: Duration) -> Arc<dyn Forwarder> {
+        self.system.forwarder(keyring, timeout)
     }
 
     fn listen(&self, address: SocketAddr) -> BoxFuture<io::Result<Listener>> {

@@ -268,7 +268,7 @@ impl Environment for SimEnvironment {
         Arc::new(SimTransport { net: self.net.clone(), me: self.me })
     }
 
-    fn forwarder(&self, _: Option<&Keyring>) -> Arc<dyn Forwarder> {
+    fn forwarder(&self, _: Option<&Keyring>, _: Duration) -> Arc<dyn Forwarder> {
         Arc::new(SimTransport { net: self.net.clone(), me: self.me })
     }
 

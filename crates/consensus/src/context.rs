@@ -1,6 +1,7 @@
 //! What all parts of consensus use: identity, clock, disk, transport, tasks and metrics.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bitacora_admission::ProcessMemory;
 use bitacora_config::{TimingConfig, describe_oversized_state};
@@ -56,6 +57,11 @@ pub(crate) struct Context {
 }
 
 impl Context {
+    /// How long a message to another node may make no progress.
+    pub(crate) fn stall_timeout(&self) -> Duration {
+        self.timing.election_timeout_max.saturating_mul(2).max(Duration::from_secs(1))
+    }
+
     /// No leader with this node's limit would let the state grow so far. Such a state is reported
     /// before it is loaded, because the node may not survive that.
     pub(crate) const fn oversized_bytes(&self) -> u64 {
@@ -70,8 +76,6 @@ impl Context {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::time::Duration;
-
     use bitacora_peer::{BoxFuture, Message, PeerError};
     use bitacora_telemetry::Traces;
     use bitacora_types::{ClusterId, NodeUrl, RaftId};

@@ -137,8 +137,9 @@ impl ControlRequest {
             | Self::Join { .. }
             | Self::Invite { .. }
             | Self::RemainingLeases { .. }
+            | Self::Acknowledged { .. }
             | Self::CheckMembership { .. } => CALL_TIMEOUT,
-            Self::DiskSpace { .. } | Self::Acknowledged { .. } => POLL_TIMEOUT,
+            Self::DiskSpace { .. } => POLL_TIMEOUT,
             Self::Admit { .. }
             | Self::Promote { .. }
             | Self::TransferLeadership { .. }

@@ -168,6 +168,7 @@ impl Consensus {
         // and this node can respond to them only after `start` has returned.
         consensus.cluster.spawn_tasks();
         consensus.leadership.spawn_disk_monitor();
+        consensus.leadership.spawn_link_monitor();
         if config.is_preferred_leader {
             consensus.leadership.spawn_preferred_leader_task();
         }
@@ -228,15 +229,18 @@ impl Handler for Consensus {
         let Self { raft, disks, cluster, .. } = self.clone();
         Box::pin(async move {
             cluster.wait_until_rpc_allowed(from, rpc).await?;
+            let transfers = raft.incoming_transfers();
             match rpc {
                 Rpc::Append => {
                     let check_space =
                         |entries: &[_], bytes| disks.check_space_for_entries(entries, bytes);
-                    raft.handle_append_entries(from, body, trace, check_space).await
+                    transfers
+                        .store(raft.handle_append_entries(from, body, trace, check_space))
+                        .await
                 }
                 Rpc::Heartbeat => raft.handle_heartbeat(from, body).await,
                 Rpc::Vote | Rpc::PreVote => raft.handle_vote(from, rpc, body).await,
-                Rpc::Snapshot => raft.handle_snapshot_chunk(from, body).await,
+                Rpc::Snapshot => transfers.store(raft.handle_snapshot_chunk(from, body)).await,
                 Rpc::TransferLeader => raft.handle_transfer_leader(from, body).await,
                 Rpc::ReadIndex => raft.handle_read_index(body).await,
                 Rpc::Control => Err(Refusal::new(
@@ -245,6 +249,10 @@ impl Handler for Consensus {
                 )),
             }
         })
+    }
+
+    fn record_transfer_progress(&self) {
+        self.raft.incoming_transfers().record_progress();
     }
 
     fn handle_control(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>> {

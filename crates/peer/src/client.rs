@@ -28,8 +28,11 @@ use super::{
     BoxFuture, HttpRequest, HttpResponse, Message, PeerError, TrafficClass, Transport, with_timeout,
 };
 
-const LIMITS: Limits =
-    Limits { response_max_bytes: 1 << 20, tcp_user_timeout: Duration::from_secs(30) };
+const LIMITS: Limits = Limits {
+    connect_timeout: Duration::from_millis(1500),
+    response_max_bytes: 1 << 20,
+    tcp_user_timeout: Duration::from_secs(30),
+};
 
 /// Sends messages over HTTP.
 pub struct HttpTransport {
@@ -105,7 +108,7 @@ async fn refuses_connections(resolver: &Resolver, to: &NodeUrl) -> bool {
     refused > 0
 }
 
-fn request(Message { rpc, body, trace }: Message) -> HttpRequest {
+pub(super) fn request(Message { rpc, body, trace }: Message) -> HttpRequest {
     let mut headers = HeaderMap::new();
     if let Some(Ok(trace)) = trace.map(|trace| trace.header().parse()) {
         headers.insert(TRACEPARENT, trace);

@@ -37,6 +37,13 @@ impl Inbox {
         self
     }
 
+    /// Call this whenever more bytes of a message have arrived.
+    pub fn record_progress(&self, rpc: Rpc) {
+        if matches!(rpc, Rpc::Append | Rpc::Snapshot) {
+            self.handler.record_transfer_progress();
+        }
+    }
+
     /// Handles a message. A refused message changes nothing.
     pub async fn receive(&self, sealed: Message) -> Result<Bytes, Refusal> {
         if sealed.rpc == Rpc::Control {

@@ -31,9 +31,6 @@ pub use self::pool::{HttpRequest, HttpResponse};
 /// accepted.
 pub const MESSAGE_MAX_BYTES: u64 = 128 << 20;
 
-/// The slowest network that a cluster can use: 1 MB per second.
-const SLOWEST_BYTES_PER_MS: u64 = 1000;
-
 /// The reason why two nodes cannot speak with each other.
 pub const SECRET_MISMATCH_MESSAGE: &str =
     "the two nodes have different cluster secrets; give both the same file";
@@ -42,12 +39,6 @@ pub const NO_SECRET_MESSAGE: &str = "the other node speaks no TLS; give it the c
 
 /// A future that may move between threads.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-
-/// How much longer a message of `bytes` bytes may take than a small one. With the same time for
-/// all, a large message would be sent again and again over a slow network, and never arrive.
-pub fn extra_timeout_for_size(bytes: u64) -> Duration {
-    Duration::from_millis(bytes.min(MESSAGE_MAX_BYTES) / SLOWEST_BYTES_PER_MS)
-}
 
 /// The kinds of messages between nodes. Each has its own path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -177,6 +168,9 @@ pub trait Handler: Send + Sync + 'static {
     /// Handles a message with a valid envelope. `from` is the sender that the envelope names. The
     /// body is without its envelope.
     fn handle(&self, from: RaftId, message: Message) -> BoxFuture<Result<Bytes, Refusal>>;
+
+    /// Called whenever more bytes of entries or of a snapshot have arrived.
+    fn record_transfer_progress(&self) {}
 
     /// Handles an [`Rpc::Control`].
     fn handle_control(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>>;

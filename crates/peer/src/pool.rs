@@ -19,9 +19,6 @@ use super::scheme::{Scheme, SchemeSelector, connect_error, request_error};
 /// the time after which the other node closes it. No request is sent over a connection that is
 /// closing.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum time to connect. A machine that is down does not refuse a connection. Without this
-/// limit, a call would wait until its deadline, and could not report that nothing was sent.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A request to another node.
 #[derive(Debug, Clone)]
@@ -50,6 +47,9 @@ pub struct HttpResponse {
 /// What differs between pools.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
+    /// Includes the TLS handshake. A machine that is down does not refuse a connection. Without this
+    /// limit, a call would wait until its deadline, and could not report that nothing was sent.
+    pub(super) connect_timeout: Duration,
     /// A longer body is an error.
     pub(super) response_max_bytes: usize,
     /// The kernel closes a connection if the other machine does not acknowledge data for this long.
@@ -135,7 +135,7 @@ impl Pool {
             .retry(reqwest::retry::never())
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(usize::try_from(idle_max).unwrap_or(usize::MAX))
-            .connect_timeout(CONNECT_TIMEOUT);
+            .connect_timeout(self.limits.connect_timeout);
         #[cfg(target_os = "linux")]
         let builder = builder.tcp_user_timeout(self.limits.tcp_user_timeout);
         let Some(keyring) = &self.schemes.keyring else {

@@ -10,12 +10,14 @@ use bitacora_faults::{MessageDirection, PeerRef};
 use bitacora_security::keyring::Keyring;
 use bitacora_types::NodeUrl;
 
+use super::client::request;
 use super::fault_injection::LinkFaults;
 use super::pool::{Limits, Pool};
 use super::resolver::Resolver;
-use super::{BoxFuture, HttpRequest, HttpResponse, PeerError, with_timeout};
+use super::{BoxFuture, HttpRequest, HttpResponse, Message, PeerError, Rpc, with_timeout};
 
 const LIMITS: Limits = Limits {
+    connect_timeout: Duration::from_millis(500),
     // A change can have two values of 1.5 MiB, and JSON needs up to six bytes for each of theirs.
     response_max_bytes: 32 << 20,
     // Without this limit, the client gives up, but the kernel keeps the request and delivers it
@@ -40,9 +42,11 @@ pub trait Forwarder: Send + Sync + 'static {
 pub struct HttpForwarder(Arc<Pool>);
 
 impl HttpForwarder {
-    /// Uses TLS if there is a `keyring`.
-    pub fn new(keyring: Option<&Keyring>, resolver: Resolver) -> Self {
-        Self(Arc::new(Pool::new(keyring, resolver, LIMITS)))
+    /// Uses TLS if there is a `keyring`. A connection may take `election_timeout`, which operators
+    /// raise on slow networks.
+    pub fn new(keyring: Option<&Keyring>, resolver: Resolver, election_timeout: Duration) -> Self {
+        let connect_timeout = election_timeout.max(LIMITS.connect_timeout);
+        Self(Arc::new(Pool::new(keyring, resolver, Limits { connect_timeout, ..LIMITS })))
     }
 }
 
@@ -90,6 +94,15 @@ impl Proxy {
             ),
         )
         .await
+    }
+
+    /// Sends a control request that changes nothing, padded to more than one Ethernet frame.
+    ///
+    /// # Errors
+    /// There was no response at all.
+    pub async fn probe(&self, node: &NodeUrl, timeout: Duration) -> Result<(), PeerError> {
+        let body = format!("{:1500}", r#"{"type":"hello"}"#).into();
+        self.send(node, request(Message::new(Rpc::Control, body)), timeout).await.map(drop)
     }
 
     /// Like [`Proxy::send`], but bypasses fault injection.

@@ -84,11 +84,21 @@ pub(crate) fn content_length(headers: &HeaderMap) -> u64 {
 
 /// Reads a whole body of at most `max_bytes`. Its bytes are charged as they arrive, and until the
 /// result is dropped.
-pub(crate) async fn read_up_to(
-    mut body: Body,
+pub(crate) fn read_up_to(
+    body: Body,
     head: &Parts,
     max_bytes: u64,
     deadline: Instant,
+) -> impl Future<Output = Result<Bytes, ApiError>> {
+    read_chunks(body, head, max_bytes, move |_| deadline)
+}
+
+/// Like [`read_up_to`]. `deadline` gets the number of bytes so far, before each further chunk.
+pub(crate) async fn read_chunks(
+    mut body: Body,
+    head: &Parts,
+    max_bytes: u64,
+    deadline: impl Fn(usize) -> Instant,
 ) -> Result<Bytes, ApiError> {
     let check_length = |length: u64| {
         let detail = || format!("the body is too large: at most {max_bytes} bytes are accepted");
@@ -102,7 +112,7 @@ pub(crate) async fn read_up_to(
     let mut permit = request_budget(&head.extensions).acquire(0)?;
     // `collect` would keep every chunk until the end, and a one-byte chunk takes 40 bytes.
     let mut joined = BytesMut::new();
-    while let Some(data) = next_chunk(&mut body, deadline).await? {
+    while let Some(data) = next_chunk(&mut body, deadline(joined.len())).await? {
         let length = joined.len().saturating_add(data.len());
         check_length(length as u64)?;
         permit.resize(charged_bytes(length))?;

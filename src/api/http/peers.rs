@@ -19,8 +19,8 @@ use crate::api::common::error::ApiError;
 use crate::api::common::request_trace::trace_context;
 use crate::store::ErrorCode;
 
-/// Maximum time to receive a message. A large one gets more time.
-const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time without a further byte of a message.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Only a message with a single, very large entry is larger than this.
 const LARGE_MESSAGE_BYTES: u64 = 4 << 20;
 
@@ -54,17 +54,20 @@ pub(crate) async fn handle_message(
     let (parts, incoming) = request.into_parts();
     require_node(peer_context.auth, &parts)?;
     let headers = &parts.headers;
-    let deadline = Instant::now()
-        + MESSAGE_TIMEOUT
-        + bitacora_peer::extra_timeout_for_size(body::content_length(headers));
+    let deadline = |received_bytes| {
+        if received_bytes > 0 {
+            peer_context.inbox.record_progress(rpc);
+        }
+        Instant::now() + STALL_TIMEOUT
+    };
     let permit = match peer_context.admission {
         Some(admission) if body::content_length(headers) > LARGE_MESSAGE_BYTES => {
-            Some(admission.acquire_bulk_transfer(Class::Critical, deadline).await?)
+            Some(admission.acquire_bulk_transfer(Class::Critical, deadline(0)).await?)
         }
         _ => None,
     };
     let max_bytes = if permit.is_some() { MESSAGE_MAX_BYTES } else { LARGE_MESSAGE_BYTES };
-    let envelope = body::read_up_to(incoming, &parts, max_bytes, deadline).await?;
+    let envelope = body::read_chunks(incoming, &parts, max_bytes, deadline).await?;
     drop(permit);
     let body = peer_context
         .inbox

@@ -12,6 +12,10 @@ use super::{DiagnosisInput, Finding, MemberReport, Report, Severity, SnapshotPro
 const STARTING: &str = "starting";
 /// A disk is slow if a sync usually takes this long.
 const SYNC_SLOW_MS: f64 = 50.0;
+/// A disk hangs if entries have waited this long for a sync.
+const SYNC_HUNG_MS: f64 = 2_000.0;
+/// A node has taken its first measurements after this time.
+const FIRST_SAMPLE_MS: u64 = 10_000;
 /// A node has too little CPU if one in twenty of its timers is this late.
 const TIMER_LAG_MS: f64 = 50.0;
 /// The network is slow if a response takes this much longer than the node's own delays explain.
@@ -33,6 +37,8 @@ const MEMBER_CHECKS: &[fn(&MemberReport, &Report) -> CheckResult] = &[
     lost_entries,
     quarantined_data,
     not_acknowledging,
+    blocked_link,
+    one_way_link,
     incomplete_report,
     faults,
     fault_injection_enabled,
@@ -202,13 +208,38 @@ fn not_acknowledging(member_report: &MemberReport, report: &Report) -> CheckResu
     ))
 }
 
+fn blocked_link(member_report: &MemberReport, _: &Report) -> CheckResult {
+    member_report.leader_view.as_ref().filter(|status| status.is_blocked)?;
+    Some(Warning.finding(
+        "replication_blocked",
+        "the leader's heartbeats reach the node, but its entries do not",
+        "check the MTU from the leader to the node (ping -M do -s 1472), and any proxy between them",
+    ))
+}
+
+fn one_way_link(_: &MemberReport, report: &Report) -> CheckResult {
+    Some(Warning.finding(
+        "leader_unreachable",
+        report.leader_call_error.clone()?,
+        "let every node connect to every other one; until then this node is not ready",
+    ))
+}
+
 fn incomplete_report(_: &MemberReport, report: &Report) -> CheckResult {
-    let version = &report.version;
-    report.clock_unix_ms.is_none().then(|| {
-        Warning.finding(
+    let measured = [
+        ("disk space", report.disk_free_bytes.is_some()),
+        ("CPU", report.runtime_late_p95_ms.is_some()),
+        ("clock", report.clock_unix_ms.is_some()),
+    ];
+    let missing: Vec<_> = measured.iter().filter(|it| !it.1).map(|it| it.0).collect();
+    let has_just_started = report.uptime_ms.is_some_and(|uptime| uptime < FIRST_SAMPLE_MS);
+    let severity =
+        if has_just_started && report.clock_unix_ms.is_some() { Severity::Note } else { Warning };
+    (!missing.is_empty()).then(|| {
+        severity.finding(
             "unexamined",
-            format!("version {version} of the node does not report its disk, CPU and clock"),
-            "check its disk, CPU and clock yourself, and finish the upgrade",
+            format!("the node reports no measurement of its {}", missing.join(", ")),
+            "run the doctor again in a few seconds; if this stays, check the machine yourself",
         )
     })
 }
@@ -254,36 +285,53 @@ fn lagging(member_report: &MemberReport, report: &Report) -> CheckResult {
     let status = member_report
         .leader_view
         .as_ref()
-        .filter(|status| !status.is_caught_up() && !is_explained)?;
+        .filter(|status| !status.is_caught_up() && !status.is_blocked && !is_explained)?;
     let round_trip = member_report.round_trip.as_secs_f64() * 1e3;
     let over_network = round_trip - report.runtime_late_worst_ms.unwrap_or_default();
-    let (cause, next) = match (report.sync_usual_ms, report.runtime_late_p95_ms) {
-        (Some(sync), _) if sync >= SYNC_SLOW_MS => {
-            (format!("the disk is slow: a sync takes {}", Ms(sync)), "check the disk of the node")
-        }
-        (_, Some(late)) if late >= TIMER_LAG_MS => (
-            format!("too little CPU: the runtime is late by {}", Ms(late)),
-            "give the node more CPU",
-        ),
-        _ if over_network >= ROUND_TRIP_SLOW_MS => (
-            format!("the network is slow: a round trip takes {}", Ms(over_network)),
-            "check the network to the node",
-        ),
-        _ => (
-            "disk, CPU and network are fast now, so it may be catching up".to_owned(),
-            "check again in a few seconds: the number of entries should fall",
-        ),
-    };
+    let (cause, next) =
+        match (hung_sync_ms(report).or(report.sync_usual_ms), report.runtime_late_p95_ms) {
+            (Some(sync), _) if sync >= SYNC_SLOW_MS => (
+                format!("the disk is slow: a sync takes {}", Ms(sync)),
+                "check the disk of the node",
+            ),
+            (_, Some(late)) if late >= TIMER_LAG_MS => (
+                format!("too little CPU: the runtime is late by {}", Ms(late)),
+                "give the node more CPU",
+            ),
+            _ if over_network >= ROUND_TRIP_SLOW_MS => (
+                format!("the network is slow: a round trip takes {}", Ms(over_network)),
+                "check the network to the node",
+            ),
+            (None, _) | (_, None) => (
+                "it has stored no entries lately or reports no times, so the cause is unknown"
+                    .to_owned(),
+                "check the bandwidth from the leader to the node, and the node's log output",
+            ),
+            _ => (
+                "its syncs, timers and round trips are fast; the bandwidth was not measured"
+                    .to_owned(),
+                "check again in a few seconds: the number of entries should fall",
+            ),
+        };
     let (entries, seconds) = (status.lag_entries, status.lag.as_secs());
     let what = format!("the node is {entries} entries and {seconds} s behind; {cause}");
     Some(Warning.finding("behind", what, next))
 }
 
+fn hung_sync_ms(report: &Report) -> Option<f64> {
+    report.sync_pending_ms.filter(|pending| *pending >= SYNC_HUNG_MS)
+}
+
 fn slow_disk(_: &MemberReport, report: &Report) -> CheckResult {
-    let sync = report.sync_usual_ms.filter(|sync| *sync >= SYNC_SLOW_MS)?;
+    let what = if let Some(pending) = hung_sync_ms(report) {
+        format!("the disk is slow or hangs: entries have waited {} for a sync", Ms(pending))
+    } else {
+        let sync = report.sync_usual_ms.filter(|sync| *sync >= SYNC_SLOW_MS)?;
+        format!("the disk is slow: a sync of the log usually takes {}", Ms(sync))
+    };
     Some(Warning.finding(
         "slow_disk",
-        format!("the disk is slow: a sync of the log usually takes {}", Ms(sync)),
+        what,
         "check what else uses the disk; a leader with a slow disk transfers leadership \
          automatically",
     ))

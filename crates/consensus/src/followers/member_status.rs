@@ -61,6 +61,8 @@ pub struct MemberStatus {
     pub lag: Duration,
     /// The bytes of those that are committed. `None` if some are from before this process started.
     pub lag_bytes: Option<u64>,
+    /// Heartbeats reach it, but entries do not.
+    pub is_blocked: bool,
     /// Its progress, while it responds and is behind.
     pub catch_up: Option<CatchUp>,
 }
@@ -89,7 +91,7 @@ impl MemberStatus {
 
     /// Whether it is nearly up to date.
     pub fn is_caught_up(&self) -> bool {
-        self.lag_entries <= VOTER_LAG_MAX_ENTRIES && self.lag <= VOTER_LAG_MAX
+        !self.is_blocked && self.lag_entries <= VOTER_LAG_MAX_ENTRIES && self.lag <= VOTER_LAG_MAX
     }
 
     /// Whether it lacks so little that it may become a voter.
@@ -177,6 +179,7 @@ impl MemberStatus {
             lag_entries: 0,
             lag: Duration::ZERO,
             lag_bytes: Some(0),
+            is_blocked: false,
             catch_up: None,
         };
         (1..).zip(text.split(' ')).map(member).collect()

@@ -5,6 +5,7 @@
 mod append_history;
 mod catch_up;
 mod disk;
+pub(crate) mod links;
 mod member_status;
 mod progress;
 mod snapshot_progress;

@@ -25,6 +25,7 @@ use tokio::sync::watch;
 use super::append_history::AppendHistory;
 use super::catch_up::{CatchUp, CatchUpEstimator, CatchUpPhase};
 use super::disk::DiskSpace;
+use super::links::Links;
 use super::snapshot_progress::SnapshotProgress;
 use super::vote_history::VoteHistory;
 
@@ -36,7 +37,7 @@ const RECENT_ACKS: usize = 8;
 const LATENCY_SAMPLES_MAX: usize = 256;
 /// Maximum age of a latency sample.
 const LATENCY_WINDOW: Duration = Duration::from_secs(5);
-/// No entries are kept for a follower that has stored nothing for this long.
+/// No entries are kept for a follower that has received nothing for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// With fewer samples, a member's sync latency is unknown.
 const LATENCY_SAMPLES_MIN: usize = 3;
@@ -60,6 +61,7 @@ pub struct ProgressTracker {
     pub(crate) appended: AppendHistory,
     /// This node's vote requests and their responses.
     pub(crate) votes: VoteHistory,
+    pub(crate) links: Links,
     table: Mutex<ProgressTable>,
     /// Counts acknowledgements, so that waiting writes are checked again.
     changed: watch::Sender<u64>,
@@ -139,7 +141,8 @@ impl AckTimeline {
 impl Default for ProgressTracker {
     fn default() -> Self {
         let (appended, table) = (AppendHistory::default(), Mutex::default());
-        Self { appended, votes: VoteHistory::default(), table, changed: watch::Sender::new(0) }
+        let (votes, links) = (VoteHistory::default(), Links::default());
+        Self { appended, votes, links, table, changed: watch::Sender::new(0) }
     }
 }
 
@@ -266,6 +269,7 @@ impl ProgressTracker {
 
     /// Updates the members. `others` are the other voters of the newest membership.
     pub(crate) fn set_members(&self, others: Vec<RaftId>, is_member: impl Fn(RaftId) -> bool) {
+        self.links.retain(&is_member);
         let mut table = self.table();
         table.other_voters = Some(others);
         table.members.retain(|node, follower| {
@@ -425,9 +429,10 @@ impl ProgressTracker {
     pub(crate) fn purge_limit(&self, upto: Index, now: Duration, has_ample_space: bool) -> Index {
         let newest = self.appended.last_index();
         let mut least = upto;
-        for follower in self.table().members.values_mut() {
+        for (node, follower) in &mut self.table().members {
             let Some(from) = follower.catches_up_from else { continue };
             let (has, at) = follower.ack_times.0.back().copied().unwrap_or_default();
+            let at = at.max(self.links.with(*node, |link| link.progressed_at));
             let is_stuck = now.saturating_sub(at) >= STALL_TIMEOUT;
             let catches_up = has_ample_space && Some(has) < newest && !is_stuck;
             if follower.snapshot.is_some() || catches_up {

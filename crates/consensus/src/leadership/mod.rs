@@ -1,11 +1,12 @@
 //! When a leader transfers leadership, and when a follower campaigns at once.
 //! A leader transfers leadership when it stops, when an operator asks for it, when its disk is
-//! slow or low on space, and when the preferred leader returns. A follower campaigns at
-//! once when its leader's process is gone.
+//! slow or low on space, when its links are broken, and when the preferred leader returns. A
+//! follower campaigns at once when its leader's process is gone.
 //!
 //! `slow_disk` and `low_space` are pure policies. One loop below collects observations for both and
 //! executes their decisions.
 
+mod broken_links;
 mod crash_detection;
 mod disk_observations;
 mod low_space;
@@ -13,7 +14,7 @@ mod preferred;
 mod slow_disk;
 pub mod transfer;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bitacora_tasks::OnError;
@@ -40,11 +41,13 @@ const LOW_SPACE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Leadership {
     raft: Raft,
     disks: DiskSpaceMonitor,
+    /// When this node last gave up leadership because of its links.
+    stepped_down_at: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Leadership {
     pub(super) fn new(raft: Raft, disks: DiskSpaceMonitor) -> Self {
-        Self { raft, disks }
+        Self { raft, disks, stepped_down_at: Arc::default() }
     }
 
     /// Starts to check whether this leader's disk is a reason to let another node lead.
@@ -76,8 +79,7 @@ impl Leadership {
         let followers = self.raft.followers();
         // A disk that hangs completes nothing that could be measured. Then the oldest entry that
         // waits for it counts.
-        let waits = followers.appended.backlog_after(self.raft.wal().synced_index()).since;
-        let waits = waits.map(|since| now.saturating_sub(since));
+        let waits = self.raft.sync_pending();
         let others = status.members.iter().filter(|it| it.is_voter && it.node != me);
         let space_level = |node| self.disks.member_space(node).map(|space| space.level);
         let others =
@@ -176,6 +178,9 @@ impl Leadership {
                 lag_entries: last.saturating_sub(matched.map_or(0, |has| has.next().get())),
                 lag: lacks_since.map_or(Duration::ZERO, |since| now.saturating_sub(since)),
                 lag_bytes: followers.appended.bytes_between(matched, status.committed),
+                is_blocked: followers
+                    .links
+                    .is_blocked(member.node, now.saturating_sub(self.raft.leader_lease())),
                 catch_up: None,
             };
             let is_behind = seen.is_alive() && seen.lag_entries > 0 && !seen.is_ready_to_vote();

@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! - PL1 It gets leadership once for each return. So it does not undo a transfer by an operator, or
-//!   a transfer because of its disk.
+//!   a transfer because of its disk or its links.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -53,7 +53,8 @@ impl Leadership {
             if status.role == Role::Leader && last_term_led != Some(status.term) {
                 (has_returned, contact, last_term_led) = (false, None, Some(status.term));
             }
-            has_returned &= !status.is_leader_with_quorum(lease);
+            has_returned &=
+                !status.is_leader_with_quorum(lease) && !self.has_stepped_down_recently();
             let Some(leader) = self.leader_if_caught_up(&status).filter(|_| has_returned) else {
                 continue;
             };

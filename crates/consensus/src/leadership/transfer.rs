@@ -63,7 +63,7 @@ pub enum TransferError {
 /// The voters that can lead next, the best one first. They respond and are nearly up to date.
 /// `tolerance`: how much longer than another one a voter may be silent.
 fn rank_successors(mut voters: Vec<MemberStatus>, tolerance: Duration) -> Vec<RaftId> {
-    voters.retain(|it| it.is_alive() && it.lag_entries <= VOTER_LAG_MAX_ENTRIES);
+    voters.retain(|it| it.is_alive() && !it.is_blocked && it.lag_entries <= VOTER_LAG_MAX_ENTRIES);
     // Compared with the newest response, not with the clock: if this node was suspended, all
     // responses seem to be late.
     let freshest = voters.iter().filter_map(|it| it.since_last_contact).min();

@@ -378,6 +378,7 @@ fn joining_member(name: &NodeName, node: RaftId, is_voter: bool) -> MemberStatus
         lag_entries: 0,
         lag: Duration::ZERO,
         lag_bytes: Some(0),
+        is_blocked: false,
         catch_up: None,
     }
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_config::LogConfig;
+use bitacora_os::lock;
 use bitacora_state::StateView;
 use bitacora_state::command::Outcome;
 use bitacora_telemetry::TraceContext;
@@ -32,6 +33,7 @@ use super::election::leader_contact::LeaderContact;
 use super::error::ProposeError;
 use super::membership::address_book::AddressBook;
 use super::membership::view::MembershipCache;
+use super::network::transfer::IncomingTransfers;
 use super::proposal_gate::ProposalGate;
 use super::read_barrier::ReadBarriers;
 use super::snapshot::receive::SnapshotReceiver;
@@ -74,6 +76,7 @@ pub(super) struct Inner {
     pub(super) confirmations: ReadBarriers,
     pub(super) read_index_requests: ReadBarriers,
     pub(super) incoming: SnapshotReceiver,
+    pub(super) transfers: IncomingTransfers,
     pub(super) recent_writes: RecentWrites,
 }
 
@@ -415,6 +418,34 @@ impl Raft {
     /// Updates the members after [`Raft::address_book`] have changed.
     pub(crate) fn refresh_members(&self) {
         self.inner.memberships.refresh();
+    }
+
+    pub(crate) fn incoming_transfers(&self) -> &IncomingTransfers {
+        &self.inner.transfers
+    }
+
+    /// Records why requests to `leader` fail although its heartbeats arrive, or that they do not.
+    pub fn set_call_error(&self, failure: Option<(RaftId, String)>) {
+        *lock(&self.inner.leader.call_error) = failure;
+    }
+
+    /// Why requests to `leader` fail, if they do.
+    pub fn call_error(&self, leader: RaftId) -> Option<String> {
+        lock(&self.inner.leader.call_error).clone().filter(|it| it.0 == leader).map(|it| it.1)
+    }
+
+    /// How long the oldest entry that is not on this node's disk has been waiting for it.
+    pub fn sync_pending(&self) -> Option<Duration> {
+        let since = self.inner.followers.appended.backlog_after(self.wal().synced_index()).since?;
+        let (last, synced) = self.wal().last_and_synced();
+        (last > synced).then(|| self.now().saturating_sub(since))
+    }
+
+    /// Whether `includes` is true of a majority of the voters; of both sets while they change.
+    pub(crate) fn is_quorum(&self, includes: impl Fn(RaftId) -> bool) -> bool {
+        let sets = self.voter_sets();
+        let count = |voters: &BTreeSet<RaftId>| voters.iter().filter(|it| includes(**it)).count();
+        !sets.is_empty() && sets.iter().all(|voters| count(voters) > voters.len() / 2)
     }
 
     /// The gate for proposals.

@@ -48,7 +48,7 @@ impl Raft {
     }
 
     async fn send_read_index_request(&self, leader: &Member) -> BarrierResult {
-        let (context, timeout) = (self.context(), self.timing().election_timeout_min);
+        let (context, timeout) = (self.context(), self.context().stall_timeout());
         let body = envelope::seal(context.me, leader.node, &[]);
         let call = context.transport.call(&leader.url, Message::new(Rpc::ReadIndex, body), timeout);
         let is_replaced = |status: &Status| {

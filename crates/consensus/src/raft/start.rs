@@ -19,6 +19,7 @@ use super::error::StartError;
 use super::membership::address_book::AddressBook;
 use super::membership::view::MembershipCache;
 use super::network::outbound::{Network, NetworkContext};
+use super::network::transfer::IncomingTransfers;
 use super::node::{Inner, Openraft, Raft};
 use super::proposal_gate::ProposalGate;
 use super::read_barrier::ReadBarriers;
@@ -29,10 +30,6 @@ use super::storage::state_machine::StateMachine;
 use super::types::SnapshotMeta;
 use crate::context::Context;
 use crate::followers::ProgressTracker;
-
-/// Lower limit of the time that a follower has to sync entries. After that time the leader sends
-/// them again.
-const APPEND_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 impl Raft {
     /// Reads the newest snapshot and the log, and starts openraft. `can_campaign`: whether this
@@ -53,7 +50,12 @@ impl Raft {
             return Err(StartError::NoSnapshot(purged));
         }
         let machine = StateMachine::new(snapshots.clone(), restored, context.clone());
-        let mut log = LogStorage { wal, followers: followers.clone(), context: context.clone() };
+        let mut log = LogStorage {
+            wal,
+            backoff: Arc::default(),
+            followers: followers.clone(),
+            context: context.clone(),
+        };
         if let Some(covered) = has.filter(|_| log.wal.has_unreadable_entries()) {
             log.purge(covered).await?;
         }
@@ -70,7 +72,7 @@ impl Raft {
             followers: followers.clone(),
             addresses: addresses.clone(),
             sent_heartbeats: Arc::new(SentHeartbeats::new(timing.heartbeat_interval)),
-            append_timeout: APPEND_TIMEOUT_MIN.max(timing.election_timeout_max.saturating_mul(4)),
+            backoff: log.backoff.clone(),
         });
         let config = Arc::new(openraft_config(&context, can_campaign)?);
         let id = context.me.node.get();
@@ -90,6 +92,7 @@ impl Raft {
                 confirmations: ReadBarriers::default(),
                 read_index_requests: ReadBarriers::default(),
                 incoming: SnapshotReceiver::new(snapshots),
+                transfers: IncomingTransfers::default(),
                 recent_writes: RecentWrites::default(),
             }),
         };

@@ -98,6 +98,7 @@ pub(super) fn local_report(app: &App) -> Report {
         cluster_id: Some(app.store.identity().cluster.to_string()),
         lost_entries: app.store.describe_lost_entries(),
         quarantined_bytes: vitals.quarantined_bytes.load(Ordering::Relaxed),
+        leader_call_error: app.store.leader_call_error(),
         waiting_for: None,
         raft_id: Some(app.store.identity().node.get()),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -126,6 +127,7 @@ pub(super) fn local_report(app: &App) -> Report {
         snapshot: app.store.incoming_snapshot(),
         sync_usual_ms: syncs.map(|stats| ms(stats.median)),
         sync_worst_ms: syncs.map(|stats| ms(stats.max)),
+        sync_pending_ms: app.store.sync_pending().map(ms),
         runtime_late_p95_ms: lateness.map(|stats| ms(stats.p95)),
         runtime_late_worst_ms: lateness.map(|stats| ms(stats.max)),
         options: Some(Options {
@@ -196,7 +198,7 @@ async fn diagnose_cluster(app: &App, remaining: Duration) -> Diagnosis {
     }
     // The reports took time, so the current status is judged.
     let status = app.store.status();
-    let leader = status.leader().filter(|_| app.store.readiness().is_ok());
+    let leader = status.leader().filter(|_| app.store.check_in_sync().is_ok());
     let found = match reports.as_slice() {
         [] => doctor::not_bootstrapped(&app.store.no_leader_reason()),
         reports => doctor::diagnose(&cluster, leader.map(|leader| &leader.name), reports),
@@ -229,7 +231,7 @@ async fn wait_for_acks(
         let seen = app.store.member_statuses(&app.store.status(), started.elapsed())?;
         let mut expected = seen.iter().filter(|seen| responding.contains(&seen.node));
         if expected.all(has_acked) || Instant::now() >= deadline {
-            return app.store.readiness().is_ok().then_some(seen);
+            return app.store.check_in_sync().is_ok().then_some(seen);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -38,11 +38,12 @@ use crate::status::Role;
 
 /// Interval between a leader's durability reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
-/// The initial backoff between rounds, the initial timeout of a round, and the maximum of both.
+/// The initial backoff between rounds, the initial timeout of a round, and their maximums.
 /// They double with each round.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const ROUND_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
+const ROUND_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// How long an RPC waits for this node's disk to be confirmed.
 const RPC_HOLD_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -122,7 +123,7 @@ impl Cluster {
                     pause
                 };
                 (pause, round_timeout) =
-                    ((pause * 2).min(BACKOFF_MAX), (round_timeout * 2).min(BACKOFF_MAX));
+                    ((pause * 2).min(BACKOFF_MAX), (round_timeout * 2).min(ROUND_TIMEOUT_MAX));
                 if is_intact {
                     round_timeout = ROUND_TIMEOUT_MIN;
                 }

@@ -159,11 +159,8 @@ impl Cluster {
         }
         let committed = raft.committed().map(|at| at.index);
         let matched = raft.match_indexes();
-        let has = |node: &&RaftId| **node == me || matched.get(node).copied() >= committed;
-        let is_kept = |voters: &BTreeSet<RaftId>| {
-            voters.iter().filter(|node| **node != requester).filter(has).count() > voters.len() / 2
-        };
-        let is_kept = raft.voter_sets().iter().all(is_kept);
+        let has = |node| node == me || matched.get(&node).copied() >= committed;
+        let is_kept = raft.is_quorum(|node| node != requester && has(node));
         is_kept.then_some(()).ok_or_else(|| {
             "without the requesting node, no majority has all committed entries".to_owned()
         })

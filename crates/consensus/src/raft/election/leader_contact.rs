@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bitacora_os::lock;
-use bitacora_types::Index;
+use bitacora_types::{Index, RaftId};
 
 use super::heartbeat_stats::HeartbeatStats;
 use crate::raft::types::Vote;
@@ -20,6 +20,7 @@ pub(crate) struct LeaderContact {
     /// Whether this node may campaign itself.
     pub(crate) can_campaign: AtomicBool,
     pub(crate) heartbeats: HeartbeatStats,
+    pub(crate) call_error: Mutex<Option<(RaftId, String)>>,
     pub(crate) freshness: Freshness,
     pub(crate) expired_lease: ExpiredLeaderLease,
 }
@@ -35,6 +36,9 @@ pub(crate) struct Freshness(Mutex<CommitReports>);
 struct CommitReports {
     /// The newest message: the commit index, and the time at which it was true.
     reported: Option<(Option<Index>, Duration)>,
+    /// An older one that is not applied yet. A follower that is always slightly behind never reaches
+    /// the newest.
+    pending: Option<(Option<Index>, Duration)>,
     /// The newest time whose commits are all applied on this node.
     fresh: Option<Duration>,
 }
@@ -49,6 +53,7 @@ impl Freshness {
         let mut reports = lock(&self.0);
         reports.advance(applied);
         reports.reported = Some((committed, as_of));
+        reports.pending = reports.pending.or(reports.reported);
     }
 
     /// Time since the newest moment whose commits are all in `applied`. `led`: such a moment that
@@ -68,9 +73,9 @@ impl Freshness {
 
 impl CommitReports {
     fn advance(&mut self, applied: Option<Index>) {
-        if let Some((committed, as_of)) = self.reported
-            && applied >= committed
-        {
+        let pending = self.pending.take_if(|(committed, _)| applied >= *committed);
+        let newest = self.reported.filter(|(committed, _)| applied >= *committed);
+        if let Some((_, as_of)) = newest.or(pending) {
             self.fresh = self.fresh.max(Some(as_of));
         }
     }
@@ -130,6 +135,15 @@ mod tests {
             "not yet applied"
         );
         assert_eq!(freshness.staleness(Some(at(9)), None, ms(200)), Some(ms(50)));
+    }
+
+    #[test]
+    fn a_follower_that_is_always_slightly_behind_stays_fresh() {
+        let freshness = Freshness::default();
+        for index in 0..=100 {
+            freshness.record_leader_commit(Some(at(index + 2)), Some(at(index)), ms(index * 10));
+        }
+        assert_eq!(freshness.staleness(Some(at(100)), None, ms(1000)), Some(ms(20)));
     }
 
     #[test]

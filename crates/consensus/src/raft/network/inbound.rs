@@ -12,6 +12,7 @@ use openraft::EntryPayload;
 use openraft::raft::{AppendError, VoteResponse};
 
 use super::messages::{self, AppendMessage, AppendResponse};
+use crate::followers::links::LinkReport;
 use crate::raft::node::Raft;
 use crate::raft::types::{Entry, Vote};
 use crate::transcript::Event;
@@ -115,7 +116,9 @@ impl Raft {
                 metrics.heartbeat_gap.observe(gap);
             }
         }
-        Ok(messages::encode_append_response(&response))
+        let progress = self.inner.transfers.progress();
+        let report = LinkReport { progress, cannot_call_leader: self.call_error(from).is_some() };
+        Ok(messages::encode_heartbeat_response(&response, report))
     }
 
     async fn append(&self, from: RaftId, append: AppendMessage) -> Result<AppendResponse, Refusal> {

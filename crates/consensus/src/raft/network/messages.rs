@@ -10,6 +10,7 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, V
 use prost::Message;
 
 use super::proto;
+use crate::followers::links::LinkReport;
 use crate::raft::codec::{
     CodecError, Result, checked_log_id, checked_term, decode_entry, decode_snapshot_meta,
     encode_snapshot_meta, estimated_entry_len, put_entry, take_bytes,
@@ -135,6 +136,17 @@ pub(crate) fn decode_append_response(bytes: Bytes) -> Result<AppendResponse> {
         Some(false) => AppendResponse::Conflict,
         None => AppendResponse::HigherVote(required_vote(message.higher_vote)?),
     })
+}
+
+pub(crate) fn encode_heartbeat_response(response: &AppendResponse, report: LinkReport) -> Bytes {
+    let LinkReport { progress, cannot_call_leader } = report;
+    let report = encode(&proto::LinkReport { progress, cannot_call_leader });
+    [encode_append_response(response), report].concat().into()
+}
+
+pub(crate) fn decode_link_report(bytes: Bytes) -> Result<LinkReport> {
+    let proto::LinkReport { progress, cannot_call_leader } = Message::decode(bytes)?;
+    Ok(LinkReport { progress, cannot_call_leader })
 }
 
 pub(crate) fn encode_vote_request(request: &VoteRequest<TypeConfig>) -> Bytes {

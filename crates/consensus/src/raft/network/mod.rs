@@ -6,3 +6,4 @@ pub(crate) mod messages;
 pub(crate) mod outbound;
 pub(crate) mod pacing;
 mod proto;
+pub(super) mod transfer;

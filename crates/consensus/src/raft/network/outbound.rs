@@ -29,6 +29,7 @@ use super::{commit_notify, messages};
 use crate::context::Context;
 use crate::followers::{ProgressTracker, SnapshotProgress, VoteRecord};
 use crate::raft::codec::CodecError;
+use crate::raft::election::backoff::ElectionBackoff;
 use crate::raft::election::heartbeat_stats::SentHeartbeats;
 use crate::raft::membership::address_book::AddressBook;
 use crate::raft::snapshot::files::SnapshotFile;
@@ -40,6 +41,10 @@ type AppendStreamItem = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 type AppendStream<'a> =
     BoxFuture<'a, Result<BoxStream<'a, AppendStreamItem>, RPCError<TypeConfig>>>;
 type TransferResponse = openraft::raft::TransferLeaderResponse<TypeConfig>;
+type Call = bitacora_peer::BoxFuture<Result<Bytes, PeerError>>;
+
+/// A voter syncs before it responds. Its vote counts until the next election, however late it is.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What all clients use.
 #[derive(Clone)]
@@ -51,9 +56,7 @@ pub(crate) struct NetworkContext {
     pub(crate) addresses: Arc<AddressBook>,
     /// Checks whether heartbeats are sent in time.
     pub(crate) sent_heartbeats: Arc<SentHeartbeats>,
-    /// How long a follower may take to respond to entries or a chunk of a snapshot, with its
-    /// fdatasync.
-    pub(crate) append_timeout: Duration,
+    pub(crate) backoff: Arc<ElectionBackoff>,
 }
 
 /// Creates clients.
@@ -96,7 +99,7 @@ enum ClientKind {
 /// Sends messages to one other node.
 pub(crate) struct PeerClient {
     pub(crate) shared: NetworkContext,
-    target: RaftId,
+    pub(super) target: RaftId,
     /// Its address when this client was created.
     url: NodeUrl,
     kind: ClientKind,
@@ -108,7 +111,7 @@ pub(crate) struct PeerClient {
 }
 
 impl PeerClient {
-    fn now(&self) -> Duration {
+    pub(super) fn now(&self) -> Duration {
         self.shared.context.os.clock.monotonic()
     }
 
@@ -116,27 +119,22 @@ impl PeerClient {
         self.shared.addresses.resolve(self.target).unwrap_or_else(|| self.url.clone())
     }
 
-    pub(crate) async fn call(
-        &self,
-        rpc: Rpc,
-        body: &[u8],
-        timeout: Duration,
-    ) -> Result<Bytes, PeerError> {
-        self.call_traced(&Span::none(), rpc, body, timeout).await
+    pub(super) fn call(&self, rpc: Rpc, body: &[u8], timeout: Duration) -> Call {
+        self.call_traced(&Span::none(), rpc, body, timeout)
     }
 
     /// Sends every message of openraft.
-    async fn call_traced(
+    pub(super) fn call_traced(
         &self,
         span: &Span,
         rpc: Rpc,
         body: &[u8],
         timeout: Duration,
-    ) -> Result<Bytes, PeerError> {
+    ) -> Call {
         let body = envelope::seal(self.shared.context.me, self.target, body);
         let sealed = Message { rpc, body, trace: span.context() };
         let transport = &self.shared.context.transport;
-        transport.call(&self.url(), sealed, timeout).await
+        transport.call(&self.url(), sealed, timeout)
     }
 
     fn encode(&self, request: &AppendEntriesRequest<TypeConfig>, now: Duration) -> Bytes {
@@ -155,9 +153,7 @@ impl PeerClient {
         let sent = self.now();
         let body = self.encode(&request, sent);
         let span = self.span(&request, sent);
-        let timeout =
-            self.shared.append_timeout + bitacora_peer::extra_timeout_for_size(body.len() as u64);
-        let reply = self.call_traced(&span, Rpc::Append, &body, timeout).await;
+        let reply = self.transfer(&span, Rpc::Append, body, !request.entries.is_empty()).await;
         let now = self.now();
         let decoded = decode_response(reply, messages::decode_append_response);
         let result = decoded.as_ref().map_or_else(ack_result_from_error, ack_result_from_response);
@@ -266,7 +262,7 @@ impl PeerClient {
         &self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendResponse, RPCError<TypeConfig>> {
-        let (sent, timeout) = (self.now(), self.shared.context.timing.election_timeout_min);
+        let sent = self.now();
         self.metrics.heartbeats_sent.increment();
         if self
             .shared
@@ -275,7 +271,7 @@ impl PeerClient {
         {
             self.shared.context.metrics.raft.heartbeat_send_delays.increment();
         }
-        let reply = self.call(Rpc::Heartbeat, &self.encode(&request, sent), timeout).await;
+        let reply = self.send_heartbeat(&self.encode(&request, sent)).await;
         let now = self.now();
         let response = decode_response(reply, messages::decode_append_response);
         let peer = Peer { node: self.target, name: &self.name, url: &self.url() };
@@ -443,17 +439,20 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.request_vote(Rpc::Vote, &request, option.hard_ttl()).await
+        self.request_vote(Rpc::Vote, &request, VOTE_TIMEOUT).await
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.request_vote(Rpc::PreVote, &request, option.hard_ttl()).await
+        if self.shared.backoff.is_active(self.now()) {
+            return Err(rpc_error(&PeerError::Unreachable("this node backs off".to_owned())));
+        }
+        self.request_vote(Rpc::PreVote, &request, self.shared.context.stall_timeout()).await
     }
 
     async fn full_snapshot(

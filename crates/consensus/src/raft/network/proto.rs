@@ -51,6 +51,15 @@ pub(super) struct AppendResponse {
     pub higher_vote: Option<Vote>,
 }
 
+/// Follows the fields of [`AppendResponse`] in the response to a heartbeat, and shares its tags.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct LinkReport {
+    #[prost(uint64, tag = "3")]
+    pub progress: u64,
+    #[prost(bool, tag = "4")]
+    pub cannot_call_leader: bool,
+}
+
 /// `/vote` and `/pre-vote`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct VoteRequest {

@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use bitacora_peer::{PeerError, Rpc};
+use bitacora_telemetry::Span;
 
 use crate::followers::SnapshotTransferGuard;
 use crate::raft::network::messages::{self, ChunkResponse, SnapshotChunk};
@@ -58,8 +59,8 @@ impl PeerClient {
             ahead = read(offset + length);
             let chunk = SnapshotChunk { vote, meta: meta.clone(), offset, total, bytes };
             let sent = clock.monotonic();
-            let timeout = shared.append_timeout;
-            let response = self.call(Rpc::Snapshot, &messages::encode_chunk(&chunk), timeout).await;
+            let body = messages::encode_chunk(&chunk);
+            let response = self.transfer(&Span::none(), Rpc::Snapshot, body, true).await;
             let response = decode_response(response, messages::decode_chunk_response);
             let now = clock.monotonic();
             let has_advanced = match &response {
@@ -218,7 +219,7 @@ mod tests {
             followers: followers.clone(),
             addresses: Arc::default(),
             sent_heartbeats: Arc::new(SentHeartbeats::new(Duration::from_millis(100))),
-            append_timeout: Duration::from_secs(1),
+            backoff: Arc::default(),
         };
         let client = Network(shared).new_client(FOLLOWER, &MemberNode::default()).await;
         let snapshot = snapshot();

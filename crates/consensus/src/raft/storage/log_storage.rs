@@ -2,8 +2,9 @@
 //!
 //! # Invariants
 //! - `append` returns when the entries can be read. Its callback runs after their fdatasync.
-//! - `save_vote`, `truncate_after` and `purge` return after their own fdatasync. They use the
-//!   same queue as the entries, so nothing overtakes a vote.
+//! - A vote for another node or term, a truncation, and a purge beyond the synced entries return
+//!   after their own fdatasync. They use the same queue as the entries, so nothing overtakes a vote.
+//!   Nothing else waits for the disk, because openraft handles no heartbeat meanwhile.
 //! - A reader gets at most [`READ_MAX_BYTES`] at a time, where openraft allows it.
 
 use std::fmt::Debug;
@@ -24,6 +25,7 @@ use super::commit_hint;
 use crate::context::Context;
 use crate::followers::ProgressTracker;
 use crate::raft::codec;
+use crate::raft::election::backoff::ElectionBackoff;
 use crate::raft::error::ReadLogError;
 use crate::raft::types::{Entry, LogId, Payload, TypeConfig, Vote, position};
 
@@ -36,6 +38,7 @@ pub(crate) struct LogStorage {
     pub(crate) wal: bitacora_wal::Handle,
     /// Where this node's own fdatasyncs are reported.
     pub(crate) followers: Arc<ProgressTracker>,
+    pub(crate) backoff: Arc<ElectionBackoff>,
     pub(crate) context: Arc<Context>,
 }
 
@@ -190,9 +193,18 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        // That the candidate has won is no promise, so a crash may lose it.
+        let has_voted =
+            vote.committed && self.read_vote().await? == Some(Vote { committed: false, ..*vote });
+        let started = self.context.os.clock.monotonic();
         let (done, saved) = completion();
         self.wal.save_slot(Slot::Vote, codec::encode_vote(vote), done).map_err(to_io)?;
-        saved.await
+        if !has_voted {
+            saved.await?;
+        }
+        let sync = self.context.os.clock.monotonic().saturating_sub(started);
+        self.backoff.record_vote(&self.context, vote.committed, sync);
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
@@ -276,7 +288,8 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         let (done, purged) = completion();
         let upto = Index::new(log_id.index);
+        let only_frees_space = self.wal.synced_index() >= Some(upto);
         self.wal.purge(upto, codec::encode_log_id(log_id), done).map_err(to_io)?;
-        purged.await
+        if only_frees_space { Ok(()) } else { purged.await }
     }
 }

@@ -58,7 +58,7 @@ fn store_with(
     let opened = open(disk.clone(), clock, &dir.join("log"), &options, observer).unwrap();
     let (wal, thread) = spawn(opened, Limits::default()).unwrap();
     let followers = Arc::new(ProgressTracker::default());
-    let log = LogStorage { wal, followers, context: context.clone() };
+    let log = LogStorage { backoff: Arc::default(), wal, followers, context: context.clone() };
     let (snapshots, restored) = SnapshotStore::open(disk, dir, u64::MAX).unwrap();
     let machine = StateMachine::new(snapshots, restored, context);
     (thread, log, machine.tolerating_gaps())

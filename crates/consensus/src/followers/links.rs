@@ -1,0 +1,167 @@
+//! Whether entries and snapshot chunks reach each follower.
+//!
+//! Socket buffers and proxies hide from a sender how much of a message has arrived. So each response
+//! to a heartbeat has a [`LinkReport`], and a transfer fails when these show that it has stalled.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bitacora_os::lock;
+use bitacora_types::RaftId;
+
+/// A message may delay the heartbeats that are queued behind it as on a link of 64 kbit/s.
+const QUEUED_BYTES_PER_MS: u64 = 8;
+const QUEUE_DELAY_MAX: Duration = Duration::from_secs(30);
+/// The stall timeout doubles at most this often.
+const BACKOFF_STEPS_MAX: u32 = 4;
+
+/// What a follower adds to its response to a heartbeat.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct LinkReport {
+    /// Changes while a transfer arrives or is being stored.
+    pub(crate) progress: u64,
+    /// Its own requests do not reach the leader.
+    pub(crate) cannot_call_leader: bool,
+}
+
+/// One attempt to send a message. Times are on this node's monotonic clock.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Transfer {
+    pub(crate) started_at: Duration,
+    pub(crate) bytes: u64,
+    pub(crate) stall_timeout: Duration,
+}
+
+/// The link from this leader to one follower.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Link {
+    report: LinkReport,
+    /// When the heartbeat of that report was sent, and when its response came.
+    requested_at: Duration,
+    reported_at: Duration,
+    pub(super) progressed_at: Duration,
+    backoff_steps: u32,
+    /// The end of the first of the attempts that have failed in a row, while heartbeats passed.
+    failing_since: Option<Duration>,
+    is_blocked: bool,
+}
+
+impl Link {
+    pub(crate) fn record_report(
+        &mut self,
+        report: LinkReport,
+        (requested_at, now): (Duration, Duration),
+        stall_timeout: Duration,
+    ) {
+        if requested_at < self.requested_at {
+            return;
+        }
+        if now >= self.reported_at + stall_timeout {
+            self.record_delivery();
+        }
+        if report.progress != self.report.progress {
+            self.progressed_at = now;
+        }
+        (self.report, self.requested_at, self.reported_at) = (report, requested_at, now);
+    }
+
+    /// Whether the follower reports no progress, or nothing at all.
+    pub(crate) fn has_stalled(&self, transfer: Transfer, now: Duration) -> bool {
+        let Transfer { started_at, bytes, stall_timeout } = transfer;
+        let timeout = stall_timeout * (1 << self.backoff_steps);
+        let queue_delay = Duration::from_millis(bytes / QUEUED_BYTES_PER_MS).min(QUEUE_DELAY_MAX);
+        self.requested_at >= started_at.max(self.progressed_at) + timeout
+            || now >= started_at.max(self.reported_at + queue_delay) + timeout * 2
+    }
+
+    pub(crate) fn record_delivery(&mut self) {
+        (self.backoff_steps, self.failing_since, self.is_blocked) = (0, None, false);
+    }
+
+    pub(crate) fn record_failure(&mut self, transfer: Transfer, now: Duration) {
+        // On a lossy link, TCP pauses in the middle of each long transfer.
+        if self.progressed_at > transfer.started_at + transfer.stall_timeout / 2 {
+            self.backoff_steps = BACKOFF_STEPS_MAX.min(self.backoff_steps + 1);
+        }
+        self.is_blocked = now >= *self.failing_since.get_or_insert(now) + transfer.stall_timeout;
+    }
+}
+
+/// The links to all followers.
+#[derive(Default)]
+pub(crate) struct Links(Mutex<BTreeMap<RaftId, Link>>);
+
+impl Links {
+    pub(crate) fn with<T>(&self, to: RaftId, access: impl FnOnce(&mut Link) -> T) -> T {
+        access(lock(&self.0).entry(to).or_default())
+    }
+
+    pub(super) fn retain(&self, is_member: impl Fn(RaftId) -> bool) {
+        lock(&self.0).retain(|node, _| is_member(*node));
+    }
+
+    /// Whether a heartbeat has reached the follower after `since`, but transfers keep failing.
+    pub(crate) fn is_blocked(&self, to: RaftId, since: Duration) -> bool {
+        self.with(to, |link| link.reported_at > since && link.is_blocked)
+    }
+
+    /// Whether the follower has reported after `since` that it cannot call this leader.
+    pub(crate) fn is_one_way(&self, to: RaftId, since: Duration) -> bool {
+        self.with(to, |link| link.reported_at > since && link.report.cannot_call_leader)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn s(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
+    }
+
+    fn transfer(started_s: u64, bytes: u64) -> Transfer {
+        Transfer { started_at: s(started_s), bytes, stall_timeout: s(2) }
+    }
+
+    fn report(link: &mut Link, at_s: u64, progress: u64) {
+        let report = LinkReport { progress, ..LinkReport::default() };
+        link.record_report(report, (s(at_s), s(at_s)), s(2));
+    }
+
+    #[test]
+    fn a_transfer_fails_when_it_stalls_and_the_next_one_may_pause_for_longer() {
+        let mut link = Link::default();
+        for at in 1..=602 {
+            report(&mut link, at, at.min(600));
+            assert_eq!(link.has_stalled(transfer(0, 1), s(at)), at == 602);
+        }
+        link.record_failure(transfer(0, 1), s(602));
+        for at in 603..=606 {
+            report(&mut link, at, 600);
+            assert_eq!(link.has_stalled(transfer(602, 1), s(at)), at == 606);
+        }
+    }
+
+    #[test]
+    fn only_a_large_message_explains_the_silence_that_begins_with_it() {
+        let mut link = Link::default();
+        report(&mut link, 100, 0);
+        assert!(link.has_stalled(transfer(100, 1), s(104)));
+        assert!(!link.has_stalled(transfer(100, 1 << 20), s(133)));
+        assert!(link.has_stalled(transfer(100, 1 << 20), s(134)));
+        assert!(link.has_stalled(transfer(134, 1 << 20), s(138)));
+    }
+
+    #[test]
+    fn a_link_is_blocked_only_by_repeated_failures_while_heartbeats_pass() {
+        let mut link = Link::default();
+        for at in 1..=3 {
+            report(&mut link, at, 0);
+            link.record_failure(transfer(at, 1), s(at));
+            assert_eq!(link.is_blocked, at == 3);
+        }
+        report(&mut link, 9, 0);
+        assert!(!link.is_blocked, "the follower was away");
+    }
+}

@@ -1,0 +1,126 @@
+//! Sends entries and snapshot chunks for as long as they make progress (`followers::links`).
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bitacora_peer::{PeerError, Refusal, RefusalReason, Rpc};
+use bitacora_tasks::OnError;
+use bitacora_telemetry::Span;
+use bytes::Bytes;
+use tokio::time::timeout;
+
+use super::messages;
+use super::outbound::PeerClient;
+use crate::followers::links::{Link, Transfer};
+
+/// The deadline of a transfer that never stalls.
+const TRANSFER_TIMEOUT: Duration = Duration::from_hours(6);
+/// How long a follower's wait for its disk counts as progress. The leader cannot purge the entries
+/// meanwhile.
+const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Missed heartbeats to one follower whose responses are still awaited.
+const LATE_HEARTBEATS_MAX: u32 = 20;
+
+impl PeerClient {
+    /// Sends a message, and waits for its response unless it stalls. Only a message that
+    /// `has_data` shows that the link works.
+    pub(crate) async fn transfer(
+        &self,
+        span: &Span,
+        rpc: Rpc,
+        body: Bytes,
+        has_data: bool,
+    ) -> Result<Bytes, PeerError> {
+        let (links, stall_timeout) =
+            (&self.shared.followers.links, self.shared.context.stall_timeout());
+        let transfer = Transfer { started_at: self.now(), bytes: body.len() as u64, stall_timeout };
+        let mut call = self.call_traced(span, rpc, &body, TRANSFER_TIMEOUT);
+        drop(body);
+        let response = loop {
+            // Cancel-safe: `call` is polled again.
+            if let Ok(response) = timeout(stall_timeout / 8, &mut call).await {
+                break response;
+            }
+            if links.with(self.target, |link| link.has_stalled(transfer, self.now())) {
+                break Err(PeerError::Timeout(self.now().saturating_sub(transfer.started_at)));
+            }
+        };
+        match &response {
+            // The follower's disk is full or slow, which another leader would not change.
+            Ok(_) | Err(PeerError::Refused { status: 503, .. }) => {
+                if has_data {
+                    links.with(self.target, Link::record_delivery);
+                }
+            }
+            Err(_) => links.with(self.target, |link| link.record_failure(transfer, self.now())),
+        }
+        response
+    }
+
+    /// Sends a heartbeat. If it is missed, its late response still counts as a report: on a thin
+    /// link, it waits behind the transfer that it reports on.
+    pub(super) async fn send_heartbeat(&self, body: &[u8]) -> Result<Bytes, PeerError> {
+        let (context, followers) = (self.shared.context.clone(), self.shared.followers.clone());
+        let (target, sent_at, limit) =
+            (self.target, self.now(), context.timing.election_timeout_min);
+        let call = self.call(Rpc::Heartbeat, body, limit * LATE_HEARTBEATS_MAX);
+        let mut call = Box::pin(async move {
+            let response = call.await?;
+            if let Ok(report) = messages::decode_link_report(response.clone()) {
+                let times = (sent_at, context.os.clock.monotonic());
+                let record =
+                    |link: &mut Link| link.record_report(report, times, context.stall_timeout());
+                followers.links.with(target, record);
+            }
+            Ok(response)
+        });
+        // Cancel-safe: `call` is polled again.
+        if let Ok(response) = timeout(limit, &mut call).await {
+            return response;
+        }
+        let stop = self.shared.context.tasks.stop_token();
+        self.shared.context.tasks.spawn("late-heartbeat", OnError::Log, async move {
+            // Both branches are cancel-safe.
+            tokio::select! {
+                _ = call => {}
+                () = stop.wait_until_requested() => {}
+            }
+            Ok::<(), Infallible>(())
+        });
+        Err(PeerError::Timeout(limit))
+    }
+}
+
+/// The progress of the transfers to this node.
+#[derive(Default)]
+pub(crate) struct IncomingTransfers {
+    progress: AtomicU64,
+    /// Has a clone for each message that is being stored.
+    storing: Arc<()>,
+}
+
+impl IncomingTransfers {
+    pub(crate) fn record_progress(&self) {
+        self.progress.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Runs the handler of a message that has arrived in full.
+    pub(crate) async fn store(
+        &self,
+        handle: impl Future<Output = Result<Bytes, Refusal>>,
+    ) -> Result<Bytes, Refusal> {
+        let _storing = self.storing.clone();
+        let late = |_| Refusal::new(RefusalReason::NotReady, "its disk has not stored them yet");
+        timeout(STORE_TIMEOUT, handle).await.map_err(late)?
+    }
+
+    /// The number for the next report.
+    pub(super) fn progress(&self) -> u64 {
+        if Arc::strong_count(&self.storing) > 1 {
+            self.record_progress();
+        }
+        self.progress.load(Ordering::Relaxed)
+    }
+}
