@@ -322,6 +322,8 @@ impl Node {
         };
         self.environment.observe_consensus(&consensus);
         consensus.leadership.spawn_crash_detector(peer_disconnects);
+        let quarantined = quarantine::dir_names(disk, &self.config.node.data_dir);
+        consensus.cluster.spawn_replica_checker(!quarantined.is_empty());
         let store = supervised_store.get_or_init(|| self.start_store(&consensus)).clone();
         let address = NodeIdentity { cluster: identity.cluster, node: identity.node };
         let inbox = Inbox::new(Some(address), Arc::new(consensus.clone()));
@@ -436,8 +438,8 @@ impl Node {
         tracing::warn!(
             event = "quarantine",
             folder = %dir.join(quarantine::DIRECTORY).display(),
-            "this node has lost data that the cluster still has; what is left is quarantined, and \
-             the node rejoins with an empty disk"
+            "this node has lost or corrupted data that the cluster still has; its files are \
+             quarantined, and the node rejoins with an empty disk"
         );
         Ok(())
     }

@@ -16,6 +16,7 @@ const CONSENSUS_LAYERS: &[&str] = &[
     "status",
     "spans",
     "transcript",
+    "divergence",
     "context",
     "followers",
     "control",

@@ -1,4 +1,4 @@
-//! Quarantines the data of a node whose disk has lost acknowledged entries.
+//! Quarantines the data of a node that has lost acknowledged entries, or whose state has diverged.
 //!
 //! The node then restarts without data. The old data is never deleted. A marker file records how
 //! the node rejoins its cluster.
@@ -63,7 +63,7 @@ pub(super) fn schedule(
         "The directory {folder} has the old data of node {}, which was raft id {} of cluster {}.\n\
          The data was quarantined because of this: {}.\n\
          The node has rejoined its cluster with an empty disk. It does not use this directory.\n\
-         Check the disk that held the data. bitacora check can read the directory. When you do not \
+         Check the disk and the memory. bitacora check can read the directory. When you do not \
          need the data any more, delete the directory and this file.\n",
         identity.name, identity.node, identity.cluster, plan.reason
     );

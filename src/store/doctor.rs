@@ -30,6 +30,7 @@ use super::{ClusterHealth, Liveness, Member, MemberStatus, SnapshotProgress, Spa
 /// The report of a node about itself. Older versions leave out some fields.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts in a JSON document")]
 pub struct Report {
     /// Its name.
     pub node: String,
@@ -40,6 +41,11 @@ pub struct Report {
     pub lost_entries: Option<String>,
     /// Size of the data that it has quarantined after such a loss.
     pub quarantined_bytes: u64,
+    /// How its state is corrupt, or differs from that of other nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub divergence: Option<String>,
+    /// Whether it serves no data because of that.
+    pub fenced: bool,
     /// Why it cannot call its leader, although heartbeats arrive. Then it is not ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader_call_error: Option<String>,
@@ -290,6 +296,11 @@ fn availability(
     let Some(leader) = leader else {
         return no_leader(cluster, members, [all, responding, quorum]);
     };
+    let is_fenced = |it: &MemberReport| it.verified_report(cluster).is_some_and(|it| it.fenced);
+    if members.iter().any(|it| it.member.name == *leader && is_fenced(it)) {
+        let what = format!("no reads or writes: {leader} leads, and its state has diverged");
+        return Severity::Critical.finding("no_writes", what, "follow the finding for that node");
+    }
     let is_full = |report: &Report| report.state_full && report.role == "leader";
     if members
         .iter()
@@ -361,8 +372,9 @@ fn recovery_advice(cluster: &str, members: &[MemberReport]) -> String {
     let left = members
         .iter()
         .filter_map(|member_report| Some((member_report, member_report.verified_report(cluster)?)));
-    let newest =
-        left.max_by_key(|(_, report)| (report.lost_entries.is_none(), report.applied_index));
+    let newest = left.max_by_key(|(_, report)| {
+        (report.lost_entries.is_none() && !report.fenced, report.applied_index)
+    });
     let Some((MemberReport { member, .. }, _)) = newest else {
         return "restore your last backup, as docs/backup.md describes".into();
     };

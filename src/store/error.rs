@@ -222,6 +222,12 @@ pub enum StoreError {
          consistency=stale if old data is good enough"
     )]
     Lagging { entries: u64 },
+    /// This node is fenced.
+    #[error(
+        "the state of this node is corrupt, so it serves no data; send the request to another node, \
+         and run bitacora doctor"
+    )]
+    Diverged,
     /// This node's data is too old for a client that follows the log.
     #[error(
         "the data of this node is {} ms old: the node is cut off or behind, or there is no \
@@ -356,7 +362,7 @@ impl StoreError {
             Self::WriteIdConflict => (ErrorCode::OtherWrite, NotApplied, None),
             Self::WriteCancelled => (ErrorCode::WriteCancelled, NotApplied, None),
             Self::Stale { .. } => (ErrorCode::NotReady, NotApplied, None),
-            Self::Lagging { .. } => (ErrorCode::NotReady, NotApplied, Some(1000)),
+            Self::Lagging { .. } | Self::Diverged => (ErrorCode::NotReady, NotApplied, Some(1000)),
             Self::BadAcks { .. } => (ErrorCode::BadAcks, NotApplied, None),
             Self::PreconditionFailed { .. } => (ErrorCode::PreconditionFailed, NotApplied, None),
             Self::LockTaken { .. } => (ErrorCode::LockTaken, NotApplied, None),

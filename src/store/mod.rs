@@ -28,8 +28,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bitacora_config::{LimitsConfig, TimingConfig};
-use bitacora_consensus::Consensus;
 use bitacora_consensus::identity::Identity;
+use bitacora_consensus::{Consensus, Divergence};
 use bitacora_os::Os;
 use bitacora_tasks::Tasks;
 use bitacora_telemetry::Metrics;
@@ -159,7 +159,8 @@ impl Store {
         if let Some(leader) = leader.filter(|leader| *leader != me) {
             return status.member(leader).map(|leader| Route::Forward(leader.clone()));
         }
-        let is_intact = self.inner.consensus.cluster.lost_entries().is_none();
+        let is_intact =
+            self.inner.consensus.cluster.lost_entries().is_none() && !self.divergence().is_fenced();
         (is_intact && status.is_leader_with_quorum(self.leader_lease())).then_some(Route::Local)
     }
 
@@ -219,8 +220,10 @@ impl Store {
     /// This node's state, as a backup. Needs no leader.
     ///
     /// # Errors
-    /// [`StoreError::NoLeader`] if this node has not received the data of its cluster yet.
+    /// [`StoreError::NoLeader`] if this node has not received the data of its cluster yet, and
+    /// [`StoreError::Diverged`].
     pub fn backup(&self) -> Result<Backup, StoreError> {
+        self.check_not_fenced()?;
         let backup = Backup::create(&self.inner.consensus.raft);
         let backup = backup.map_err(|error| StoreError::Internal { reason: error.to_string() })?;
         let joined_at = self.identity().joined.map_or(0, |joined| joined.at.get());
@@ -276,13 +279,24 @@ impl Store {
         self.inner.consensus.raft.leader_lease()
     }
 
-    /// Whether this node can serve clients: it is in sync, and can call its leader.
+    /// Whether this node can serve clients: it is in sync, is not fenced, and can call its leader.
     ///
     /// # Errors
     /// Returns the reason why the node is not ready.
     pub fn readiness(&self) -> Result<(), String> {
+        self.check_not_fenced().map_err(|error| error.to_string())?;
         self.check_in_sync()?;
         self.leader_call_error().map_or(Ok(()), Err)
+    }
+
+    /// What is wrong with the state of this node.
+    pub fn divergence(&self) -> &Divergence {
+        self.inner.consensus.raft.divergence()
+    }
+
+    /// Fails with [`StoreError::Diverged`] if this node must not use its state.
+    pub fn check_not_fenced(&self) -> Result<(), StoreError> {
+        if self.divergence().is_fenced() { Err(StoreError::Diverged) } else { Ok(()) }
     }
 
     /// Why this node cannot call its leader, although heartbeats arrive.

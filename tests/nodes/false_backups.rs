@@ -8,7 +8,7 @@ const TIMESTAMP: &str = "bitacora_backup_timestamp_seconds";
 
 /// Replaces each copy of a text in the heap of a node.
 #[cfg(target_os = "linux")]
-fn replace_in_memory(node: &mut Node, old: &str, new: &str) {
+pub(crate) fn replace_in_memory(node: &mut Node, old: &str, new: &str) {
     use std::os::unix::fs::FileExt;
     node.pause();
     let path = |name| format!("/proc/{}/{name}", node.pid());
@@ -39,13 +39,18 @@ fn a_value_that_has_changed_in_memory_enters_no_backup_and_the_last_good_one_sta
     node.send(&put("/v1/kv/account", "balance=1000;")).expect_status(200);
     wait_for(node, "backup_written");
     replace_in_memory(node, "balance=1000;", "balance=9000;");
-    node.send(&put("/v1/kv/other", "")).expect_status(200);
-    wait_for(node, "do not match its state hash");
+    // Usually before the node has noticed by itself.
+    for request in [get("/v1/backup"), post("/v3/maintenance/snapshot", "")] {
+        let is_complete = node.try_send(&request).is_ok_and(|it| it.status == 200);
+        assert!(!is_complete, "{} is complete", request.target);
+    }
+    wait_for(node, "state_diverged");
+    wait_for(node, "backup_failed");
     assert!(node.send(&get("/v1/cluster/doctor")).text().contains("backup_failed"));
     node.shell("bitacora restore saved/* --data-dir restored", 0);
     let last_good = node.metric(TIMESTAMP, "");
     for request in [get("/v1/backup"), post("/v3/maintenance/snapshot", "")] {
-        assert!(node.try_send(&request).is_err(), "{} is complete", request.target);
+        node.send(&request).expect_status(503);
     }
     assert_eq!(node.metric(TIMESTAMP, ""), last_good);
 }

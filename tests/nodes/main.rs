@@ -25,6 +25,8 @@ mod client_certificates;
 mod connections;
 mod covered_log;
 mod disk_full;
+#[cfg(target_os = "linux")]
+mod divergence;
 mod doctor;
 mod etcd;
 mod etcd_options;

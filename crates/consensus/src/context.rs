@@ -15,6 +15,7 @@ use bitacora_telemetry::Metrics;
 use bitacora_types::{Index, LeaseId, NodeName, Term};
 use tokio::sync::watch;
 
+use super::divergence::Divergence;
 use super::spans::ReplicationSpans;
 use super::transcript::Transcript;
 
@@ -49,6 +50,7 @@ pub(crate) struct Context {
     pub(crate) spans: ReplicationSpans,
     pub(crate) transcript: Transcript,
     pub(crate) health: DiskHealth,
+    pub(crate) divergence: Divergence,
     pub(crate) lease_source: OnceLock<LeaseSource>,
     /// The last term in which this node has asked for the leases of the leader before.
     pub(crate) leases_inherited: watch::Sender<Term>,
@@ -107,6 +109,7 @@ pub(crate) mod tests {
             me: NodeIdentity { cluster: ClusterId::from_bytes([1; 16]), node: RaftId::new(1) },
             name: "node1".parse().unwrap(),
             timing: TimingConfig::default(),
+            divergence: Divergence::default(),
             lease_source: OnceLock::new(),
             leases_inherited: watch::Sender::default(),
             has_stopped: watch::Sender::default(),

@@ -66,6 +66,18 @@ pub(crate) enum ControlRequest {
     /// one. Does the cluster work without me, and does it have this entry? Zeros: the node's data
     /// is corrupt, and it does not know what it had acknowledged.
     CheckRejoin { cluster_id: String, raft_id: u64, term: u64, index: u64 },
+    /// What was the hash of your state after this entry?
+    StateHash { cluster_id: String, index: u64 },
+    /// From a fenced node to the leader: may I withdraw, and then send `CheckRejoin`?
+    ReserveRejoin { cluster_id: String, raft_id: u64, build: String },
+}
+
+/// The response to [`ControlRequest::StateHash`].
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReplicaHash {
+    pub(crate) hash: String,
+    /// The version and the revision of the binary.
+    pub(crate) build: String,
 }
 
 /// The id of a lease, the index of its grant, and its remaining TTL in milliseconds.
@@ -131,6 +143,23 @@ pub(crate) enum BootstrapMode {
 }
 
 impl ControlRequest {
+    /// The cluster that the receiver must belong to.
+    pub(crate) fn required_cluster(&self) -> Option<&str> {
+        match self {
+            Self::Hello | Self::Join { .. } | Self::Invite { .. } => None,
+            Self::DiskSpace { cluster_id }
+            | Self::Admit { cluster_id, .. }
+            | Self::Promote { cluster_id, .. }
+            | Self::TransferLeadership { cluster_id, .. }
+            | Self::CheckMembership { cluster_id, .. }
+            | Self::RemainingLeases { cluster_id, .. }
+            | Self::Acknowledged { cluster_id, .. }
+            | Self::CheckRejoin { cluster_id, .. }
+            | Self::StateHash { cluster_id, .. }
+            | Self::ReserveRejoin { cluster_id, .. } => Some(cluster_id),
+        }
+    }
+
     fn timeout(&self) -> Duration {
         match self {
             Self::Hello
@@ -138,11 +167,13 @@ impl ControlRequest {
             | Self::Invite { .. }
             | Self::RemainingLeases { .. }
             | Self::Acknowledged { .. }
+            | Self::StateHash { .. }
             | Self::CheckMembership { .. } => CALL_TIMEOUT,
             Self::DiskSpace { .. } => POLL_TIMEOUT,
             Self::Admit { .. }
             | Self::Promote { .. }
             | Self::TransferLeadership { .. }
+            | Self::ReserveRejoin { .. }
             | Self::CheckRejoin { .. } => CHANGE_TIMEOUT,
         }
     }
@@ -193,6 +224,9 @@ pub(crate) struct ControlResponse {
     /// What the responding node knows about the disks of all members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) durability: Option<DurabilityReport>,
+    /// Absent if the responding node is fenced, or does not know its hash at that index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replica: Option<ReplicaHash>,
     /// The wall clock of the responding node, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) wall_unix_ms: Option<u64>,
@@ -225,6 +259,7 @@ impl ControlResponse {
             leases: Vec::new(),
             format: Format::NEWEST.get(),
             durability: None,
+            replica: None,
             wall_unix_ms: None,
             retry_reason: None,
         }

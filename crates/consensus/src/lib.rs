@@ -14,6 +14,7 @@
 //! | `identity` | the cluster and the id of a node, and the file that keeps them |
 //! | `status` | the role of a node, its log, the members |
 //! | `spans` | the spans of replication in traces |
+//! | `divergence` | whether this node's state can be trusted |
 //! | `context` | clock, disk, transport, tasks and metrics, for all directories |
 //! | `control` | RPCs between nodes outside of raft |
 //! | `lease_handover` | the remaining TTLs of leases, from one leader to the next |
@@ -28,6 +29,7 @@ pub mod archive;
 mod context;
 mod control;
 pub mod disk_space;
+mod divergence;
 pub mod followers;
 pub mod identity;
 pub mod leadership;
@@ -63,6 +65,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 pub use self::context::RemainingLease;
+pub use self::divergence::Divergence;
 pub use self::raft::error;
 pub use self::status::{Member, Members, Role, Status};
 
@@ -148,6 +151,7 @@ impl Consensus {
             spans: parts.spans,
             transcript: Transcript::new(config.telemetry.language),
             health: parts.health,
+            divergence: Divergence::default(),
             lease_source: OnceLock::new(),
             leases_inherited: watch::Sender::default(),
             has_stopped: watch::Sender::default(),
@@ -194,7 +198,7 @@ impl Consensus {
         proposal: &Proposal,
         trace: Option<TraceContext>,
     ) -> Result<CommittedProposal, ProposeError> {
-        self.raft.propose(self.encode(proposal)?, trace).await
+        self.trusted(self.raft.propose(self.encode(proposal)?, trace).await?)
     }
 
     /// Puts proposals into the log, one after the other with nothing between them, each as an entry
@@ -209,10 +213,22 @@ impl Consensus {
         deadline: Instant,
     ) -> Result<Vec<Result<(Position, Outcome), ProposeError>>, ProposeError> {
         let encoded = proposals.into_iter().map(|proposal| self.encode(&proposal));
-        self.raft.propose_all(encoded.collect::<Result<_, _>>()?, deadline).await
+        let results = self.raft.propose_all(encoded.collect::<Result<_, _>>()?, deadline).await?;
+        Ok(results.into_iter().map(|result| self.trusted(result?)).collect())
+    }
+
+    /// On a fenced node, an entry may have had another outcome than in the cluster.
+    fn trusted<T>(&self, outcome: T) -> Result<T, ProposeError> {
+        if self.raft.divergence().is_fenced() {
+            return Err(ProposeError::Unknown("the leader's state is corrupt".to_owned()));
+        }
+        Ok(outcome)
     }
 
     fn encode(&self, proposal: &Proposal) -> Result<Bytes, ProposeError> {
+        if self.raft.divergence().is_fenced() {
+            return Err(ProposeError::transferring_leadership());
+        }
         self.raft.context().transcript.log(&Event::WriteReceived(&proposal.command));
         let bytes = command::encode_proposal(proposal);
         match self.disks.shortage_for_entry(bytes.len() as u64) {

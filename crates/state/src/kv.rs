@@ -5,8 +5,10 @@
 //! S7, listed in `lib.rs`.
 
 use std::fmt;
+use std::ops::Bound;
 
 use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, LeaseId, Position, Value};
+use bytes::BufMut;
 use imbl::OrdMap;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
@@ -92,7 +94,7 @@ impl fmt::Debug for StateHash {
 /// The state at one position of the log. It never changes (S7).
 #[derive(Debug, Clone, Default)]
 pub struct StateView {
-    map: OrdMap<Key, KeyEntry>,
+    pub(super) map: OrdMap<Key, KeyEntry>,
     applied: Option<Position>,
     /// See [`StateView::format`].
     format: Format,
@@ -138,6 +140,10 @@ impl StateView {
     /// All keys in order.
     pub fn iter(&self) -> impl Iterator<Item = (&Key, &KeyEntry)> + Send {
         self.map.iter()
+    }
+
+    pub(super) fn iter_from(&self, first: &[u8]) -> impl Iterator<Item = (&Key, &KeyEntry)> {
+        self.map.range::<_, [u8]>((Bound::Included(first), Bound::Unbounded))
     }
 
     /// Number of keys.
@@ -193,14 +199,19 @@ impl StateView {
     pub fn hash(&self) -> StateHash {
         let applied = self.applied.map(|at| (at.term.get(), at.index.get()));
         let (term, index) = applied.unwrap_or_default();
-        let mut header = vec![u8::from(applied.is_some())];
-        header.extend([term, index].map(u64::to_le_bytes).as_flattened());
-        header.push(self.format.get());
-        header.extend(self.compacted_index.get().to_le_bytes());
-        let digest_sum = self.digest_sum.wrapping_add(self.writes.digest_sum());
-        let digest_sum = digest_sum.wrapping_add(self.leases.digest_sum());
-        let digest_sum = digest_sum.wrapping_add(self.tokens.digest_sum());
-        StateHash(digest_sum.wrapping_add(xxh3_128(&header)))
+        let mut header = [0; 26];
+        let mut out = header.as_mut_slice();
+        out.put_u8(applied.is_some().into());
+        out.put_u64_le(term);
+        out.put_u64_le(index);
+        out.put_u8(self.format.get());
+        out.put_u64_le(self.compacted_index.get());
+        StateHash(self.total_digest().wrapping_add(xxh3_128(&header)))
+    }
+
+    pub(super) fn total_digest(&self) -> u128 {
+        let tables = [self.writes.digest_sum(), self.leases.digest_sum(), self.tokens.digest_sum()];
+        tables.into_iter().fold(self.digest_sum, u128::wrapping_add)
     }
 
     pub(super) fn advance_applied(&mut self, to: Position) {

@@ -22,6 +22,7 @@ pub mod command;
 mod cost;
 mod dedup;
 mod history;
+mod integrity;
 mod kv;
 mod leases;
 mod owner;
@@ -33,6 +34,7 @@ pub use self::changes::{HistoryLimit, KeyChange};
 pub use self::cost::BYTES_PER_COST_UNIT;
 pub use self::dedup::{DEDUP_WRITES_MAX, WriteRecord};
 pub use self::history::HistoryCompacted;
+pub use self::integrity::Corruption;
 pub use self::kv::{StateHash, StateView};
 pub use self::leases::Lease;
 pub use self::owner::Owner;
@@ -117,6 +119,16 @@ impl State {
     /// Removes all tokens, before this becomes the state of a new cluster.
     pub fn drop_tokens(&mut self) {
         self.current.tokens = Tokens::default();
+    }
+
+    /// Changes the value of a key but not its digest, as faulty memory does.
+    #[cfg(any(test, feature = "test-util"))]
+    pub fn corrupt_value(&mut self, key: &Key, value: Value) {
+        if let Some(entry) = self.current.map.get_mut(key) {
+            let digest = entry.digest();
+            *entry = KeyEntry::new(value, entry.metadata());
+            entry.set_digest(digest);
+        }
     }
 
     /// Limits the history. There is no limit before the first call.

@@ -170,7 +170,7 @@ impl Tokens {
     }
 }
 
-fn token_digest(created: Index, encoded: &[u8]) -> u128 {
+pub(super) fn token_digest(created: Index, encoded: &[u8]) -> u128 {
     xxh3_128(&[&created.get().to_le_bytes()[..], encoded].concat())
 }
 

@@ -47,13 +47,18 @@ pub struct Metrics {
     pub(super) recorder: Arc<Recorder>,
 }
 
+/// The revision of the source that this binary was built from, or `unknown`.
+pub fn revision() -> &'static str {
+    option_env!("BITACORA_REVISION").unwrap_or("unknown")
+}
+
 impl Metrics {
     /// The metrics of a new node. All counters are 0.
     pub fn new() -> Self {
         let recorder = Arc::new(Recorder::new(METRICS));
         let build = [
             ("version", env!("CARGO_PKG_VERSION")),
-            ("revision", option_env!("BITACORA_REVISION").unwrap_or("unknown")),
+            ("revision", revision()),
             ("rustc", env!("BITACORA_RUSTC")),
             ("profile", env!("BITACORA_PROFILE")),
         ];

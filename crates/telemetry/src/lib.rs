@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 pub use self::metrics::{FaultMetrics, PeerMetrics};
 pub use context::{Exemplar, TraceContext};
-pub use handles::Metrics;
+pub use handles::{Metrics, revision};
 pub use recorder::GaugeGuard;
 pub use traces::{Span, Traces};
 

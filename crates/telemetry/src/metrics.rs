@@ -287,6 +287,9 @@ table! {
              refuses writes.";
         history_size: Gauge [] = "bitacora_history_size_bytes"
             "Memory of the history: its changes, and the values that they have replaced.";
+        diverged: Gauge [] = "bitacora_state_diverged"
+            "1 if this node's state is corrupt, or differs from that of other nodes while no \
+             majority confirms it; otherwise 0.";
         history_start: Gauge [] = "bitacora_history_start_timestamp_seconds"
             "Unix time of the oldest change that watches and historical reads can reach; 0 if \
              there is none.";

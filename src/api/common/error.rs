@@ -315,6 +315,7 @@ impl From<StoreError> for ApiError {
             | StoreError::ReadTimeout { .. }
             | StoreError::Behind { .. }
             | StoreError::Lagging { .. }
+            | StoreError::Diverged
             | StoreError::Stale { .. }
             | StoreError::KeyNotFound
             | StoreError::StateFull { .. }

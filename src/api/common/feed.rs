@@ -284,7 +284,9 @@ impl<F: Feed> FeedStream<F> {
             let age = self.app.store.staleness().unwrap_or_else(|| self.started.elapsed());
             let has_pending =
                 self.subscriber.caught_up_to().is_none() || self.feed.has_request(&self.subscriber);
-            if let Err(error) = self.access.revalidate(&self.app) {
+            if let Err(error) =
+                self.app.store.check_not_fenced().and(self.access.revalidate(&self.app))
+            {
                 return Some((self.error_frames(error), None));
             }
             let effective_age =

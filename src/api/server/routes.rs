@@ -267,7 +267,17 @@ async fn check_request(
         }
         refused => refused,
     };
-    refused.or_else(|| forward::check_addressee(app, request.headers()).err())
+    refused
+        .or_else(|| forward::check_addressee(app, request.headers()).err())
+        .or_else(|| fence_error(app, permission, request))
+}
+
+/// A fenced node serves no keys, but still its hash and the routes for operators.
+fn fence_error(app: &App, permission: Permission, request: &Request) -> Option<ApiError> {
+    use Permission::{AnyKey, ReadAllKeys, WriteAnyKey};
+    let error = app.store.check_not_fenced().err()?;
+    let is_hash = request.uri().path().starts_with("/v3/maintenance/hash");
+    (matches!(permission, AnyKey | WriteAnyKey | ReadAllKeys) && !is_hash).then(|| error.into())
 }
 
 /// The error for a request whose handler has panicked.

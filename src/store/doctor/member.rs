@@ -34,6 +34,7 @@ type CheckResult = Option<Finding>;
 
 /// Findings about a member that responds as the right node.
 const MEMBER_CHECKS: &[fn(&MemberReport, &Report) -> CheckResult] = &[
+    diverged,
     lost_entries,
     quarantined_data,
     not_acknowledging,
@@ -170,6 +171,17 @@ fn not_in_cluster(input: &DiagnosisInput<'_>, waits: &str) -> Finding {
     Warning.finding("empty_disk", format!("its disk is empty; the node reports: {waits}"), next)
 }
 
+fn diverged(_: &MemberReport, report: &Report) -> CheckResult {
+    let next = if report.fenced {
+        "the node serves no data. Unless it rejoins within a minute, restart it, which rebuilds its \
+         state from its disk. Test its memory: docs/runbooks/BitacoraStateDiverged.md"
+    } else {
+        "the nodes may return different values. Start all voters, with the same build; then the \
+         majority decides: docs/runbooks/BitacoraStateDiverged.md"
+    };
+    Some(Severity::Critical.finding("state_diverged", report.divergence.clone()?, next))
+}
+
 fn lost_entries(_: &MemberReport, report: &Report) -> CheckResult {
     let lost = report.lost_entries.as_ref()?;
     Some(Warning.finding(
@@ -185,15 +197,16 @@ fn quarantined_data(_: &MemberReport, report: &Report) -> CheckResult {
     (report.quarantined_bytes > 0).then(|| {
         Severity::Note.finding(
             "quarantine",
-            "its disk lost entries earlier; the node has quarantined its old data and rejoined",
+            "the node lost or corrupted data earlier; it has quarantined its files and rejoined",
             "read the .txt files in quarantine/ of its data directory. If nobody restored an older \
-             copy of its data, replace the disk, but only while all other nodes are healthy",
+             copy of its data, replace the disk or the memory, but only while all other nodes are \
+             healthy",
         )
     })
 }
 
 fn not_acknowledging(member_report: &MemberReport, report: &Report) -> CheckResult {
-    let is_explained = report.lost_entries.is_some();
+    let is_explained = report.lost_entries.is_some() || report.fenced;
     let status =
         member_report.leader_view.as_ref().filter(|status| !status.is_alive() && !is_explained)?;
     let since = status.since_last_contact.map_or_else(

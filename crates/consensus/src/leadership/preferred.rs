@@ -70,7 +70,7 @@ impl Leadership {
     fn leader_if_caught_up<'a>(&self, status: &'a Status) -> Option<&'a Arc<Member>> {
         let is_fresh = self.raft.staleness().is_some_and(|age| age < self.raft.leader_lease());
         let is_ready = status.role == Role::Follower && self.raft.can_campaign() && is_fresh;
-        self.raft.active_leader(status).filter(|_| is_ready)
+        self.raft.active_leader(status).filter(|_| is_ready && !self.raft.divergence().is_fenced())
     }
 
     /// Whether the leader has tried to transfer leadership.

@@ -38,26 +38,18 @@ impl Cluster {
     pub(crate) async fn handle_control_request(&self, body: Bytes) -> Result<Bytes, Refusal> {
         let (identity, base) = (&self.inner.identity, self.base_response());
         let cluster = identity.cluster.to_string();
-        let response = match control::decode_request(&body)? {
+        let request = control::decode_request(&body)?;
+        if let Some(other) = request.required_cluster().filter(|id| *id != cluster) {
+            let why = format!("this node belongs to cluster {cluster}, not {other}");
+            return Err(Refusal::new(RefusalReason::WrongCluster, why));
+        }
+        let response = match request {
             ControlRequest::Hello => ControlResponse { members: self.member_records(), ..base },
             ControlRequest::Join { cluster_id, .. } => {
                 new_cluster::handle_repeated_join(identity, &cluster_id)?
             }
             ControlRequest::Invite { .. } => {
                 let why = format!("this node belongs to cluster {cluster} already");
-                return Err(Refusal::new(RefusalReason::WrongCluster, why));
-            }
-            ControlRequest::Admit { cluster_id, .. }
-            | ControlRequest::Promote { cluster_id, .. }
-            | ControlRequest::TransferLeadership { cluster_id, .. }
-            | ControlRequest::CheckMembership { cluster_id, .. }
-            | ControlRequest::DiskSpace { cluster_id }
-            | ControlRequest::RemainingLeases { cluster_id, .. }
-            | ControlRequest::Acknowledged { cluster_id, .. }
-            | ControlRequest::CheckRejoin { cluster_id, .. }
-                if cluster_id != cluster =>
-            {
-                let why = format!("this node belongs to cluster {cluster}, not {cluster_id}");
                 return Err(Refusal::new(RefusalReason::WrongCluster, why));
             }
             ControlRequest::Admit { raft_id, node, url, .. } => {
@@ -90,6 +82,13 @@ impl Cluster {
             ControlRequest::Acknowledged { durability: report, .. } => {
                 self.handle_durability_report(&report).await;
                 ControlResponse { durability: Some(self.durability_report()), ..base }
+            }
+            ControlRequest::StateHash { index, .. } => {
+                ControlResponse { replica: self.replica_hash(Index::new(index)).await, ..base }
+            }
+            ControlRequest::ReserveRejoin { raft_id, build, .. } => {
+                let retry_reason = self.reserve_rejoin(RaftId::new(raft_id), &build).await.err();
+                ControlResponse { retry_reason, ..base }
             }
             ControlRequest::CheckRejoin { raft_id, term, index, .. } => {
                 let node = RaftId::new(raft_id);

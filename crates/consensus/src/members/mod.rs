@@ -10,10 +10,12 @@ pub mod plan;
 mod reconcile;
 mod recovery;
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
 
+use bitacora_types::RaftId;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 pub use self::recovery::disk_state::{DATA_CORRUPT_MESSAGE, LostEntries};
 
@@ -41,6 +43,8 @@ struct Inner {
     may_be_single_voter: AtomicBool,
     /// Held while the members change: one change at a time.
     change_lock: tokio::sync::Mutex<()>,
+    /// The fenced member that this leader has last allowed to rejoin, and when.
+    rejoining: Mutex<Option<(RaftId, Instant)>>,
     /// What this node waits for while it has no leader, as text.
     wait_reason: watch::Sender<String>,
     /// Set when this node learns that it must exit.
@@ -60,6 +64,7 @@ impl Cluster {
             may_be_single_voter: AtomicBool::new(identity.has_log),
             change_lock: tokio::sync::Mutex::new(()),
             wait_reason: watch::Sender::new("the other members are being asked".to_owned()),
+            rejoining: Mutex::default(),
             removal: watch::Sender::new(None),
             raft,
             disks,

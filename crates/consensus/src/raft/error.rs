@@ -115,7 +115,7 @@ pub enum ProposeError {
 
 impl ProposeError {
     /// While leadership is transferred, no proposal is accepted.
-    pub(super) fn transferring_leadership() -> Self {
+    pub(crate) fn transferring_leadership() -> Self {
         Self::NotProposed("this node is transferring leadership".to_owned())
     }
 

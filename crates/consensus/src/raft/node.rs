@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use bitacora_config::LogConfig;
 use bitacora_os::lock;
-use bitacora_state::StateView;
 use bitacora_state::command::Outcome;
+use bitacora_state::{StateHash, StateView};
 use bitacora_telemetry::TraceContext;
 use bitacora_types::{Index, Position, RaftId, Term};
 use bytes::Bytes;
@@ -43,6 +43,7 @@ use super::storage::state_machine::StateMachine;
 use super::types::{Payload, SnapshotMeta, StoredMembership, TypeConfig, position};
 use super::write_phases::WritePhases;
 use crate::context::Context;
+use crate::divergence::Divergence;
 use crate::followers::{DiskSpace, ProgressTracker, SnapshotProgress};
 use crate::status::{Member, Members, Role, Status};
 
@@ -217,6 +218,22 @@ impl Raft {
     /// Runs a short closure on this node's state. Blocks writes meanwhile.
     pub fn with_state<T>(&self, read: impl FnOnce(&StateView) -> T) -> T {
         self.inner.machine.with_state(read)
+    }
+
+    /// The hash of the state after the entry `index`, if it is recent.
+    pub(crate) fn hash_at(&self, index: Index) -> Option<StateHash> {
+        self.inner.machine.hash_at(index)
+    }
+
+    /// What is wrong with the state of this node.
+    pub fn divergence(&self) -> &Divergence {
+        &self.inner.context.divergence
+    }
+
+    /// Changes the state without an entry.
+    #[cfg(feature = "test-util")]
+    pub fn tamper(&self, change: impl FnOnce(&mut bitacora_state::State)) {
+        self.inner.machine.tamper(change);
     }
 
     /// The last applied index, now and whenever it grows.

@@ -98,6 +98,8 @@ pub(super) fn local_report(app: &App) -> Report {
         cluster_id: Some(app.store.identity().cluster.to_string()),
         lost_entries: app.store.describe_lost_entries(),
         quarantined_bytes: vitals.quarantined_bytes.load(Ordering::Relaxed),
+        divergence: app.store.divergence().describe(),
+        fenced: app.store.divergence().is_fenced(),
         leader_call_error: app.store.leader_call_error(),
         waiting_for: None,
         raft_id: Some(app.store.identity().node.get()),

@@ -454,6 +454,8 @@ impl Bootstrapper {
             | ControlRequest::DiskSpace { .. }
             | ControlRequest::RemainingLeases { .. }
             | ControlRequest::Acknowledged { .. }
+            | ControlRequest::StateHash { .. }
+            | ControlRequest::ReserveRejoin { .. }
             | ControlRequest::CheckRejoin { .. } => {
                 let why = "this node belongs to no cluster yet";
                 return Err(Refusal::new(RefusalReason::NotReady, why));

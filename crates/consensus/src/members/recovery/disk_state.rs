@@ -22,6 +22,8 @@ pub(crate) enum DiskIntegrity {
     Unconfirmed(BTreeMap<RaftId, VoterSets>),
     /// The disk has all that the node acknowledged, as far as any member knows.
     Intact,
+    /// The disk is intact, but the node is about to quarantine it, and promises nothing more.
+    Withdrawn,
     /// The disk has lost entries.
     Lost(LostEntries),
 }
@@ -37,7 +39,7 @@ impl DiskIntegrity {
     pub(super) fn allows_rpc(&self, from: RaftId, rpc: Rpc) -> bool {
         match self {
             Self::Intact => true,
-            Self::Lost(_) => false,
+            Self::Withdrawn | Self::Lost(_) => false,
             Self::Unconfirmed(reports) => {
                 matches!(rpc, Rpc::Append | Rpc::Heartbeat | Rpc::Snapshot)
                     && reports.contains_key(&from)

@@ -52,7 +52,9 @@ impl Cluster {
     pub fn lost_entries(&self) -> Option<LostEntries> {
         match &*self.inner.disk_integrity.borrow() {
             DiskIntegrity::Lost(lost) => Some(*lost),
-            DiskIntegrity::Unconfirmed(_) | DiskIntegrity::Intact => None,
+            DiskIntegrity::Unconfirmed(_) | DiskIntegrity::Intact | DiskIntegrity::Withdrawn => {
+                None
+            }
         }
     }
 
@@ -89,11 +91,12 @@ impl Cluster {
         }
         let mut disk = self.inner.disk_integrity.subscribe();
         let is_decided = |disk: &DiskIntegrity| {
-            disk.allows_rpc(from, rpc) || matches!(disk, DiskIntegrity::Lost(_))
+            disk.allows_rpc(from, rpc) || !matches!(disk, DiskIntegrity::Unconfirmed(_))
         };
         let why = match timeout(RPC_HOLD_TIMEOUT, disk.wait_for(is_decided)).await {
             Ok(Ok(disk)) => match &*disk {
                 DiskIntegrity::Lost(lost) => lost.to_string(),
+                DiskIntegrity::Withdrawn => "its state has diverged, and it rejoins".to_owned(),
                 DiskIntegrity::Unconfirmed(_) | DiskIntegrity::Intact => return Ok(()),
             },
             _ => "this node has just started and does not know yet what it had acknowledged".into(),
@@ -146,12 +149,18 @@ impl Cluster {
         let has_leader = status.role != Role::Leader && raft.active_leader(&status).is_some();
         match disk {
             DiskIntegrity::Intact if has_leader => {}
-            DiskIntegrity::Intact => self.exchange_reports(round_timeout).await,
+            DiskIntegrity::Intact | DiskIntegrity::Withdrawn => {
+                self.exchange_reports(round_timeout).await;
+            }
             DiskIntegrity::Unconfirmed(_) => {
                 self.exchange_reports(round_timeout).await;
                 self.confirm_disk_if_quorum().await;
             }
-            DiskIntegrity::Lost(lost) => self.ask_if_rejoin_is_safe(lost).await,
+            DiskIntegrity::Lost(lost) => {
+                if let Some(upto) = raft.followers().last_acked_entry_of(self.inner.identity.node) {
+                    self.rejoin_if_safe(&lost.to_string(), Some(upto)).await;
+                }
+            }
         }
     }
 
@@ -176,7 +185,7 @@ impl Cluster {
     fn record_reporter(&self, node: RaftId, voters: VoterSets) {
         self.inner.disk_integrity.send_if_modified(|disk| match disk {
             DiskIntegrity::Unconfirmed(reports) => reports.insert(node, voters).is_none(),
-            DiskIntegrity::Intact | DiskIntegrity::Lost(_) => false,
+            DiskIntegrity::Intact | DiskIntegrity::Withdrawn | DiskIntegrity::Lost(_) => false,
         });
     }
 

@@ -3,3 +3,4 @@
 pub(crate) mod disk_state;
 mod lost_entries;
 pub(crate) mod rejoin;
+mod replicas;

@@ -15,7 +15,7 @@ use bitacora_types::{NodeUrl, Position, RaftId};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
-use super::disk_state::{DATA_CORRUPT_MESSAGE, LostEntries};
+use super::disk_state::DATA_CORRUPT_MESSAGE;
 use crate::control::{ControlRequest, ControlResponse, MembershipStatus, send_control_request};
 use crate::identity::{Identity, MemberRecord};
 use crate::members::Cluster;
@@ -97,11 +97,11 @@ impl Bootstrapper {
 }
 
 impl Cluster {
-    /// Asks whether the cluster works without this node and has the lost entries.
-    pub(super) async fn ask_if_rejoin_is_safe(&self, lost: LostEntries) {
+    /// Asks whether the cluster works without this node and has the entries up to `upto`. If so,
+    /// ends this run of the node.
+    pub(super) async fn rejoin_if_safe(&self, why: &str, upto: Option<Position>) {
         let (raft, identity) = (&self.inner.raft, &self.inner.identity);
-        let Some(upto) = raft.followers().last_acked_entry_of(identity.node) else { return };
-        let request = &rejoin_request(identity, Some(upto));
+        let request = &rejoin_request(identity, upto);
         let others = self.peer_urls();
         let mut responses: FuturesUnordered<_> = others
             .iter()
@@ -117,7 +117,7 @@ impl Cluster {
             };
             // A node that was removed learns this from `address_change`.
             if standing != Some(MembershipStatus::Removed) {
-                let reason = self.plan_rejoin(lost.to_string(), &members);
+                let reason = self.plan_rejoin(why.to_owned(), &members);
                 self.inner.removal.send_replace(Some(reason));
                 return;
             }

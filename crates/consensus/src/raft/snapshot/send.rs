@@ -53,6 +53,9 @@ impl PeerClient {
         // The next chunk is read while this one is in transit.
         let mut ahead = read(0);
         loop {
+            if shared.context.divergence.is_fenced() {
+                return Err(broken_rpc_error("the state of this node has diverged"));
+            }
             let (_, part) = if ahead.0 == offset { ahead } else { read(offset) };
             let bytes = part.await.map_err(broken_rpc_error)?.map_err(broken_rpc_error)?;
             let length = bytes.len() as u64;

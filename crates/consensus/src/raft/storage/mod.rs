@@ -1,6 +1,7 @@
 //! openraft's log and state machine, on top of `wal` and `state`.
 
 pub(crate) mod commit_hint;
+mod hashes;
 pub(crate) mod initial_files;
 pub(crate) mod log_reader;
 pub(crate) mod log_storage;

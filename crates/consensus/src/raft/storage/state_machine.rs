@@ -28,7 +28,7 @@ use bitacora_os::panic::AbortOnPanicGuard;
 use bitacora_os::{LockGuard, disk, lock, process};
 use bitacora_state::command::txn::{Txn, TxnKind};
 use bitacora_state::command::{self, Command, Outcome, Proposal};
-use bitacora_state::{HistoryLimit, State, StateView, snapshot};
+use bitacora_state::{HistoryLimit, State, StateHash, StateView, snapshot};
 use bitacora_telemetry::metrics::{OkOrError, SnapshotOp};
 use bitacora_types::Index;
 use futures_util::{Stream, TryStreamExt};
@@ -37,6 +37,7 @@ use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::hashes::RecentHashes;
 use super::outcome_capture::OutcomeCaptures;
 use crate::context::Context;
 use crate::followers::DiskSpace;
@@ -77,6 +78,7 @@ struct Shared {
     applied: watch::Sender<Option<Index>>,
     snapshots: SnapshotStore,
     since_snapshot: Mutex<SinceSnapshot>,
+    hashes: Mutex<RecentHashes>,
     gaps: GapPolicy,
     captures: OutcomeCaptures,
     context: Arc<Context>,
@@ -154,6 +156,20 @@ impl Shared {
         self.context.health.report_failure(&format_args!("a snapshot cannot be stored: {error}"));
     }
 
+    /// A wrong state must not replace the good snapshot and the log, from which a restart heals it.
+    fn write_snapshot(&self, view: &StateView, meta: &SnapshotMeta) -> io::Result<SnapshotFile> {
+        let divergence = &self.context.divergence;
+        if !divergence.is_fenced()
+            && let Err(corruption) = view.check_all()
+        {
+            divergence.fence_for_corruption(&corruption);
+        }
+        if divergence.is_fenced() {
+            return Err(io::Error::new(io::ErrorKind::WouldBlock, "the state has diverged"));
+        }
+        self.snapshots.build(view, meta)
+    }
+
     fn count_snapshot(&self, op: SnapshotOp, result: OkOrError, started: Instant) {
         let metrics = &self.context.metrics.state;
         metrics.snapshots.increment(op, result);
@@ -195,6 +211,7 @@ impl StateMachine {
             applied,
             snapshots,
             since_snapshot: Mutex::new(since_snapshot),
+            hashes: Mutex::default(),
             gaps: GapPolicy::Refused,
             captures: OutcomeCaptures::default(),
             context,
@@ -220,6 +237,17 @@ impl StateMachine {
     /// blocks it meanwhile.
     pub(crate) fn with_state<T>(&self, read: impl FnOnce(&StateView) -> T) -> T {
         read(AbortOnPanicGuard::new(self.shared.state.read()).current())
+    }
+
+    /// The hash of the state after the entry `index`, if it is recent.
+    pub(crate) fn hash_at(&self, index: Index) -> Option<StateHash> {
+        let current = |state: &StateView| (state.applied()?.index == index).then(|| state.hash());
+        self.with_state(current).or_else(|| lock(&self.shared.hashes).get(index))
+    }
+
+    #[cfg(feature = "test-util")]
+    pub(crate) fn tamper(&self, change: impl FnOnce(&mut State)) {
+        change(&mut AbortOnPanicGuard::new(self.shared.state.write()));
     }
 
     /// Sets the memory that the history may take, if its part of `memory_max_bytes` has that much.
@@ -348,6 +376,7 @@ impl StateMachine {
     fn change_state<T>(&self, entry: Entry, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = AbortOnPanicGuard::new(self.shared.state.write());
         let (context, before) = (&self.shared.context, state.current().estimated_bytes());
+        lock(&self.shared.hashes).record(state.current());
         let result = change(&mut state);
         if (before..state.current().estimated_bytes()).contains(&context.oversized_bytes()) {
             context.report_oversized_state(state.current().estimated_bytes());
@@ -469,7 +498,7 @@ impl SnapshotBuilder {
         let started = Instant::now();
         let (shared, view) = (self.machine.shared.clone(), self.view.clone());
         let meta = self.meta.clone();
-        let build = move || process::run_at_low_priority(|| shared.snapshots.build(&view, &meta));
+        let build = move || process::run_at_low_priority(|| shared.write_snapshot(&view, &meta));
         let tasks = &self.machine.shared.context.tasks;
         let built = tasks.spawn_blocking("snapshot-build", build).await;
         let built = built.map_err(io::Error::other).and_then(|result| result);
@@ -495,8 +524,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let snapshot = loop {
             match self.build().await {
                 Ok(snapshot) => break snapshot,
-                // Without a snapshot the log only grows. So wait until there is space, or until the
-                // system allows another thread.
+                // Without a snapshot the log only grows. So wait until there is space, until the
+                // system allows another thread, or until a fenced node stops.
                 Err(error)
                     if disk::is_full(&error)
                         || matches!(

@@ -1,0 +1,54 @@
+//! Whether this node's state can be trusted. `members::recovery::replicas` finds out.
+//!
+//! # Invariants
+//! - A node that knows its state to be wrong is *fenced* until it restarts: it serves no data,
+//!   proposes nothing, and neither writes nor sends a snapshot. It still votes and stores entries,
+//!   because its log is not affected.
+
+use std::sync::{Mutex, OnceLock};
+
+use bitacora_os::lock;
+use bitacora_state::Corruption;
+
+/// What is wrong with this node's state.
+#[derive(Default)]
+pub struct Divergence {
+    fenced: OnceLock<String>,
+    /// Why a fenced node does not rejoin, or else a difference that no majority decides.
+    unresolved: Mutex<Option<String>>,
+}
+
+impl Divergence {
+    /// Whether this node must not use its state.
+    pub fn is_fenced(&self) -> bool {
+        self.fenced.get().is_some()
+    }
+
+    /// What an operator must know, without the names of keys; `None` if nothing is wrong.
+    pub fn describe(&self) -> Option<String> {
+        match (self.fenced.get().cloned(), lock(&self.unresolved).clone()) {
+            (Some(fenced), Some(unresolved)) => Some(format!("{fenced}; {unresolved}")),
+            (fenced, unresolved) => fenced.or(unresolved),
+        }
+    }
+
+    pub(crate) fn fence(&self, reason: &str, key: Option<&str>) {
+        if self.fenced.set(reason.to_owned()).is_ok() {
+            *lock(&self.unresolved) = None;
+            tracing::error!(event = "state_diverged", key, "{reason}, so the node serves no data");
+        }
+    }
+
+    pub(crate) fn fence_for_corruption(&self, corruption: &Corruption) {
+        let key = corruption.key.as_ref().map(|key| key.to_string_lossy());
+        self.fence("the state in this node's memory is corrupt", key.as_deref());
+    }
+
+    pub(crate) fn set_unresolved(&self, reason: Option<String>) {
+        let mut unresolved = lock(&self.unresolved);
+        if let Some(reason) = reason.as_ref().filter(|_| *unresolved != reason) {
+            tracing::warn!(event = "state_diverged", "{reason}; run bitacora doctor");
+        }
+        *unresolved = reason;
+    }
+}

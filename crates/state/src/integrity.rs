@@ -1,0 +1,89 @@
+//! Checks the state in memory against the digests that were computed when it was written.
+
+use bitacora_types::{Key, KeyEntry};
+
+use crate::dedup::record_digest;
+use crate::kv::{KEY_OVERHEAD_BYTES, StateView, entry_digest};
+use crate::leases::lease_digest;
+use crate::tokens::token_digest;
+
+/// Something has changed in memory without a log entry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Corruption {
+    /// The key whose entry does not match its digest, if it is known.
+    pub key: Option<Key>,
+}
+
+fn checked_digest(key: &Key, entry: &KeyEntry) -> Result<u128, Corruption> {
+    let digest = entry_digest(key, entry);
+    if digest == entry.digest() { Ok(digest) } else { Err(Corruption { key: Some(key.clone()) }) }
+}
+
+impl StateView {
+    /// Checks about `max_bytes` of keys and values, from `first` on. Returns the key to continue
+    /// at, or `None` after the last one.
+    pub fn check_values(
+        &self,
+        first: Option<&Key>,
+        max_bytes: u64,
+    ) -> Result<Option<Key>, Corruption> {
+        let mut bytes = 0_u64;
+        for (key, entry) in self.iter_from(first.map_or(&[], Key::as_bytes)) {
+            if bytes >= max_bytes {
+                return Ok(Some(key.clone()));
+            }
+            checked_digest(key, entry)?;
+            bytes += KEY_OVERHEAD_BYTES + entry.value().stored_bytes().len() as u64;
+        }
+        Ok(None)
+    }
+
+    /// Checks all that the hash covers, and the old values in the history. O(size of the state).
+    pub fn check_all(&self) -> Result<(), Corruption> {
+        for change in self.changes.iter() {
+            change.before.as_ref().map(|entry| checked_digest(&change.key, entry)).transpose()?;
+        }
+        let writes = self.writes.iter().map(|(owner, id, write)| record_digest(owner, id, write));
+        let leases = self.leases(None).map(|(id, lease)| lease_digest(id, lease));
+        let tokens = self.tokens().map(|(id, it)| token_digest(it.created, &it.encoded(id)));
+        let mut sum = writes.chain(leases).chain(tokens).fold(0, u128::wrapping_add);
+        for (key, entry) in self.iter() {
+            sum = sum.wrapping_add(checked_digest(key, entry)?);
+        }
+        if sum == self.total_digest() { Ok(()) } else { Err(Corruption { key: None }) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bitacora_types::{Index, Position, Term, Value};
+
+    use super::*;
+    use crate::State;
+    use crate::command::{Command, Expiry, Precondition, Proposal};
+
+    fn put(state: &mut State, key: &Key) {
+        let (expiry, precondition) = (Expiry::After { ttl_ms: 5000 }, Precondition::None);
+        let command =
+            Command::Put { key: key.clone(), value: Value::from(1), precondition, expiry };
+        let index = Index::next(state.current().next_index());
+        let origin = "node1".parse().unwrap();
+        let proposal = Proposal { wall_unix_ms: 0, origin, principal: None, command };
+        state.apply(Position { term: Term::new(1), index }, Some(proposal));
+    }
+
+    #[test]
+    fn a_changed_value_is_found_in_its_slice_and_later_in_the_history() {
+        let (mut state, [a, b]) = (State::new(), ["a", "b"].map(|it| Key::new(it).unwrap()));
+        put(&mut state, &a);
+        put(&mut state, &b);
+        assert_eq!(state.current().check_all(), Ok(()));
+        state.corrupt_value(&b, Value::from(9));
+        let found = Corruption { key: Some(b.clone()) };
+        assert_eq!(state.current().check_values(None, 1), Ok(Some(b.clone())));
+        assert_eq!(state.current().check_values(Some(&b), 1), Err(found.clone()));
+        put(&mut state, &b);
+        assert_eq!(state.current().check_values(None, u64::MAX), Ok(None));
+        assert_eq!(state.current().check_all(), Err(found));
+    }
+}
