@@ -44,6 +44,8 @@ struct NodeRecord {
     high_water_mark: Option<u64>,
     /// Changes during a process if the node quarantines its data and rejoins.
     id: Option<RaftId>,
+    /// The id under which the simulator has corrupted its state.
+    corrupted: Option<RaftId>,
     /// This field and the next two are reset with each process. The term may go back, because a
     /// term that was not on disk was never sent to another node.
     term: u64,
@@ -143,6 +145,11 @@ impl InvariantChecker {
     pub fn on_disk_corrupted(&self, node: usize) {
         let record = &mut self.0.lock().unwrap().nodes[node];
         record.lost = record.durable();
+    }
+
+    pub fn on_state_corrupted(&self, node: usize) {
+        let record = &mut self.0.lock().unwrap().nodes[node];
+        record.corrupted = record.id;
     }
 
     /// Called when a node votes under a new id, or when its disk turns out to be intact. Its lost
@@ -282,6 +289,15 @@ impl State {
             self.report_violation(format!(
                 "{node} regressed: term, committed, applied {before:?} > {now:?}"
             ));
+        }
+        let is_corrupted = |it: &NodeRecord| it.id.is_some() && it.corrupted == it.id;
+        if is_corrupted(&self.nodes[node]) {
+            return;
+        }
+        let divergence = consensus.raft.divergence();
+        let may_dispute = self.nodes.iter().any(is_corrupted) && !divergence.is_fenced();
+        if let Some(reason) = divergence.describe().filter(|_| !may_dispute) {
+            self.report_violation(format!("{node} falsely reports a divergence: {reason}"));
         }
         let Some(applied) = applied else { return };
         if applied > self.applied {

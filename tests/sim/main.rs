@@ -26,6 +26,7 @@ mod counter;
 mod disk_faults;
 mod disk_rollback;
 mod etcd;
+mod gray_failures;
 mod host;
 mod invariants;
 mod lease_client;
@@ -63,7 +64,12 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 42] = [
+const REQUIRED_COUNTERS: [&str; 47] = [
+    "liveness: slow disks",
+    "liveness: thin link",
+    "liveness: one way links",
+    "liveness: loss by size",
+    "liveness: corrupt state",
     "accounts_reset",
     "changes_waited_for",
     "compactions",

@@ -2,7 +2,7 @@
 //! All others go to the routes of the receiver.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -15,7 +15,7 @@ use bitacora_security::keyring::Keyring;
 use bitacora_security::secret::KeyId;
 use bitacora_types::NodeUrl;
 use bytes::Bytes;
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
@@ -27,6 +27,7 @@ use crate::invariants::InvariantChecker;
 /// Stands for clients and the operator, which are not nodes. Partitions do not affect them.
 pub const EXTERNAL: usize = usize::MAX;
 const RESPONSE_MAX_BYTES: usize = 32 << 20;
+const PACKET_BYTES: usize = 500;
 /// How long a client keeps a streaming response open.
 pub const WATCH_DURATION: Duration = Duration::from_secs(1);
 
@@ -41,6 +42,17 @@ pub struct NetworkConditions {
     pub loss_per_mille: u32,
     /// Requests per thousand that arrive twice.
     pub duplicates_per_mille: u32,
+}
+
+/// A fault of a link that still carries heartbeats.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LinkFault {
+    /// Its requests share this many bytes per second.
+    Thin(u32),
+    /// It carries responses, but no requests.
+    NoRequests,
+    /// Bodies with more bytes are lost.
+    MaxSize(usize),
 }
 
 /// A machine, as the network sees it.
@@ -64,6 +76,9 @@ struct Inner {
     hosts: Vec<Host>,
     hosts_by_url: BTreeMap<String, usize>,
     cuts: BTreeSet<(usize, usize)>,
+    link_faults: BTreeMap<(usize, usize), LinkFault>,
+    /// When each thin link has sent its queue.
+    busy_until: BTreeMap<(usize, usize), Instant>,
     conditions: NetworkConditions,
     events: Xxh3,
     /// All events, if `BITACORA_SIM_TRACE` is set. Shows where two runs of a seed differ.
@@ -112,6 +127,8 @@ impl Net {
             hosts: urls.iter().map(|_| Host::default()).collect(),
             hosts_by_url,
             cuts: BTreeSet::new(),
+            link_faults: BTreeMap::new(),
+            busy_until: BTreeMap::new(),
             conditions,
             events: Xxh3::new(),
             trace: std::env::var_os("BITACORA_SIM_TRACE").map(|_| Vec::new()),
@@ -182,6 +199,39 @@ impl Net {
 
     pub fn heal(&self) {
         self.inner().cuts.clear();
+        self.inner().link_faults.clear();
+    }
+
+    pub fn degrade_links(&self, links: impl IntoIterator<Item = (usize, usize)>, fault: LinkFault) {
+        self.inner().link_faults.extend(links.into_iter().map(|link| (link, fault)));
+    }
+
+    fn link_fault(&self, link: (usize, usize)) -> Option<LinkFault> {
+        self.inner().link_faults.get(&link).copied()
+    }
+
+    fn is_too_large(&self, link: (usize, usize), body: &Bytes) -> bool {
+        matches!(self.link_fault(link), Some(LinkFault::MaxSize(max)) if body.len() > max)
+    }
+
+    /// On a thin link, a body arrives packet by packet, and only while its sender waits.
+    fn deliver(&self, link: (usize, usize), body: Bytes, sender: Weak<()>) -> Body {
+        if !matches!(self.link_fault(link), Some(LinkFault::Thin(_))) {
+            return body.into();
+        }
+        let packets: Vec<_> = body.chunks(PACKET_BYTES).map(|it| body.slice_ref(it)).collect();
+        let net = self.clone();
+        Body::from_stream(futures_util::stream::iter(packets).then(move |packet| {
+            let mut arrival = Instant::now();
+            if let Some(LinkFault::Thin(rate)) = net.link_fault(link) {
+                let busy_until = &mut net.inner().busy_until;
+                arrival = arrival.max(*busy_until.entry(link).or_insert(arrival));
+                arrival += Duration::from_secs(packet.len() as u64) / rate;
+                busy_until.insert(link, arrival);
+            }
+            let packet = sender.upgrade().map(|_| packet).ok_or("the sender has given up");
+            tokio::time::sleep_until(arrival).map(|()| packet)
+        }))
     }
 
     /// Called when a process starts to listen.
@@ -294,7 +344,10 @@ impl Net {
             return std::future::pending().await;
         }
         let sender = if from == EXTERNAL { Vec::new() } else { self.keys(from) };
-        if !self.transmit(from, to).await {
+        if self.link_fault((from, to)) == Some(LinkFault::NoRequests)
+            || self.is_too_large((from, to), request.body())
+            || !self.transmit(from, to).await
+        {
             return std::future::pending().await;
         }
         let receiver = {
@@ -313,7 +366,9 @@ impl Net {
         };
         let response = match receiver {
             Ok((routes, process)) => {
-                let checks = self.inner().checks.clone();
+                let (checks, waits) = (self.inner().checks.clone(), Arc::new(()));
+                let request =
+                    request.map(|it| self.deliver((from, to), it, Arc::downgrade(&waits)));
                 process.spawn(serve(routes, request, (to, checks))).await
             }
             Err(true) => {
@@ -328,7 +383,7 @@ impl Net {
         let has_power = self.inner().hosts[to].has_power;
         let is_back = self.transmit(to, from).await;
         match response {
-            Ok(response) if is_back => {
+            Ok(response) if is_back && !self.is_too_large((to, from), &response.body) => {
                 self.record_event(&format!(
                     "{to}>{from} {name} {} {}",
                     response.status,
@@ -354,13 +409,13 @@ impl Net {
 
 async fn serve(
     routes: Routes,
-    request: Request<Bytes>,
+    request: Request<Body>,
     (node, checks): (usize, InvariantChecker),
 ) -> SimResponse {
     let is_write = request.method() != Method::GET && request.uri().query().is_some();
     let is_stream = ["/v1/watch", "/v3/watch"].contains(&request.uri().path());
     let is_vote = request.uri().path() == Rpc::Vote.path();
-    let response = routes.serve(request.map(Body::from)).await;
+    let response = routes.serve(request).await;
     let (parts, body) = response.into_parts();
     let body = if is_stream {
         collect_stream(body).await
@@ -460,9 +515,9 @@ impl Forwarder for SimTransport {
         Box::pin(async move {
             let to = to.ok_or_else(|| PeerError::Unreachable("no such host".to_owned()))?;
             let HttpRequest { method, path_and_query, headers, body } = request;
+            net.count_many("forwarded", (path_and_query != Rpc::Control.path()).into());
             let mut request = Request::builder().method(method).uri(path_and_query);
             *request.headers_mut().unwrap() = headers;
-            net.count("forwarded");
             match net.exchange((me, to), request.body(body).unwrap()).await {
                 Ok(SimResponse { status, headers, body }) => {
                     Ok(HttpResponse { status, headers, body })

@@ -66,6 +66,10 @@ pub enum Fault {
     Heal,
     LossyNetwork,
     SlowDisk,
+    SlowDisks,
+    ThinLinks,
+    OneWayLinks,
+    LossBySize,
     DiskError,
     FullDisk,
     BitFlip,
@@ -80,7 +84,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 27] = [
         Self::Kill,
         Self::PowerLoss,
         Self::PowerLossMidWrite,
@@ -93,6 +97,10 @@ impl Fault {
         Self::Heal,
         Self::LossyNetwork,
         Self::SlowDisk,
+        Self::SlowDisks,
+        Self::ThinLinks,
+        Self::OneWayLinks,
+        Self::LossBySize,
         Self::DiskError,
         Self::FullDisk,
         Self::BitFlip,
@@ -121,6 +129,10 @@ impl Fault {
             Self::Heal => "fault: none",
             Self::LossyNetwork => "fault: loss and delay",
             Self::SlowDisk => "fault: slow disk",
+            Self::SlowDisks => "fault: slow disks",
+            Self::ThinLinks => "fault: thin links",
+            Self::OneWayLinks => "fault: one way links",
+            Self::LossBySize => "fault: loss by size",
             Self::DiskError => "fault: disk error",
             Self::FullDisk => "fault: full disk",
             Self::BitFlip => "fault: rot",
@@ -161,7 +173,11 @@ impl Fault {
             | Self::Stop
             | Self::MembershipChurn
             | Self::Transfer => 3,
-            Self::ClockJump => 1,
+            Self::ClockJump
+            | Self::SlowDisks
+            | Self::ThinLinks
+            | Self::OneWayLinks
+            | Self::LossBySize => 1,
         }
     }
 }

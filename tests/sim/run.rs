@@ -33,7 +33,7 @@ use crate::invariants::InvariantChecker;
 use crate::lease_client::LeaseClient;
 use crate::lock_client::LockClient;
 use crate::log_reader::{LogReader, contiguous_suffix};
-use crate::net::Net;
+use crate::net::{LinkFault, Net};
 use crate::operator::MembershipChurn;
 use crate::plan::{Fault, Plan};
 use crate::quota_client;
@@ -174,6 +174,7 @@ pub async fn run(plan: Plan) -> Report {
     if let Some(backup) = backup {
         run.check_restores(&backup).await;
     }
+    Box::pin(run.check_gray_failure()).await;
     let mut counts = net.counts();
     counts.extend(from_metrics(&run.metrics));
     counts.insert("leaders", run.checks.leaders());
@@ -521,6 +522,16 @@ impl Simulation {
                 let wait = self.random_duration(200, 5_000);
                 self.schedule(wait, ScheduledEvent::RestoreDiskLatency(at));
             }
+            Fault::SlowDisks => {
+                let wait = self.random_duration(2_000, 10_000);
+                for at in 0..self.hosts.len() {
+                    self.hosts[at].disk_latency.set((300_000, 900_000));
+                    self.schedule(wait, ScheduledEvent::RestoreDiskLatency(at));
+                }
+            }
+            Fault::ThinLinks => self.degrade_links(at, LinkFault::Thin(8_000)),
+            Fault::OneWayLinks => self.degrade_links(at, LinkFault::NoRequests),
+            Fault::LossBySize => self.degrade_links(at, LinkFault::MaxSize(300)),
             Fault::DiskError => {
                 let call =
                     self.hosts[at].disk.mutating_call_count() + self.random.random_range(0..4);
@@ -563,6 +574,15 @@ impl Simulation {
         self.schedule(wait, ScheduledEvent::Start(at));
         self.net.count("crashes");
         self.net.count("power_losses");
+    }
+
+    /// Degrades all links from a node, or all links to it.
+    fn degrade_links(&mut self, at: usize, fault: LinkFault) {
+        let is_outbound: bool = self.random.random();
+        let link = |other| if is_outbound { (at, other) } else { (other, at) };
+        self.net.degrade_links((0..self.hosts.len()).map(link), fault);
+        let wait = self.random_duration(2_000, 15_000);
+        self.schedule(wait, ScheduledEvent::Heal);
     }
 
     fn partition(&mut self, fault: Fault, at: usize) {
