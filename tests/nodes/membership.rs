@@ -420,11 +420,13 @@ fn a_change_whose_leader_is_killed_in_the_middle_is_finished_by_the_next() {
     });
     let leader = cluster.leader();
     let (witness, paused) = (cluster.followers()[0], cluster.followers()[1]);
-    // The joint membership needs three of the four nodes, but only two are reachable.
+    // Only a replacement has two steps. Of its new voters, only the leader is reachable.
     cluster.nodes[paused].pause();
     cluster.nodes[new].pause();
-    let promote = post("/v1/cluster/members/node4/promote?force&timeout=1s", "");
-    let view = change(&cluster.nodes[leader], &promote);
+    let old = cluster.nodes[witness].name.clone();
+    let replace =
+        post(format!("/v1/cluster/members/{old}/replace?force&timeout=1s"), r#"{"with":"node4"}"#);
+    let view = change(&cluster.nodes[leader], &replace);
     assert_eq!((view.status, view.outcome().as_str()), (504, "unknown"), "{view}");
     eventually("the witness has the joint membership", WAIT_TIMEOUT, || {
         let own = get("/v1/cluster/members?forward=false");
@@ -435,17 +437,12 @@ fn a_change_whose_leader_is_killed_in_the_middle_is_finished_by_the_next() {
     cluster.nodes[leader].kill();
     cluster.nodes[paused].resume();
     cluster.nodes[new].resume();
-    wait_for_voters(&cluster, &["node1", "node2", "node3", "node4"]);
-    eventually("the second step was taken by another leader", WAIT_TIMEOUT, || {
-        let resumed = |node: &Node| node.log_text().contains("change_resumed");
-        cluster.running().any(resumed).then_some(())
-    });
+    assert_eq!(cluster.nodes[witness].wait_for_exit(WAIT_TIMEOUT), EXIT_REMOVED);
+    assert!(cluster.nodes.iter().any(|node| node.log_text().contains("change_resumed")));
+    let names = cluster.nodes.iter().map(|node| node.name.as_str());
+    wait_for_voters(&cluster, &names.filter(|name| *name != old).collect::<Vec<_>>());
     cluster.nodes[leader].start();
     wait_for_traffic(&load, "after the change");
-    let next = cluster.leader();
-    change(&cluster.nodes[next], &removal("node4", "?timeout=20s")).expect_status(200);
-    wait_for_voters(&cluster, &["node1", "node2", "node3"]);
-    assert_eq!(cluster.nodes[new].wait_for_exit(WAIT_TIMEOUT), EXIT_REMOVED);
     check_history(&cluster, load.finish());
 }
 

@@ -197,8 +197,7 @@ impl Cluster {
         steps: impl Fn(&ChangePlan) -> Vec<ChangeMembers>,
     ) -> Result<Option<AppliedChange>, ChangeError> {
         let members = self.inner.raft.effective_membership();
-        // On a joint membership, a change would have another effect than planned: it could remove
-        // the leader that still has to take the second step.
+        // A plan counts the majority of one set of voters.
         if is_joint(&members) {
             return self.leave_joint_config(&members, deadline).await.map(|_| None);
         }

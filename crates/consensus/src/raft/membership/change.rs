@@ -11,7 +11,8 @@ use crate::raft::types::{ChangeMembers, StoredMembership};
 /// Why a membership change has not completed.
 #[derive(Debug)]
 pub(crate) enum ChangeMembersError {
-    /// An earlier change is in the log and not committed yet. Nothing was proposed.
+    /// An earlier change, or the first entry of this leader, is not committed yet. Nothing was
+    /// proposed.
     InProgress,
     /// This node no longer leads. The first of two steps may have been taken.
     Deposed,
@@ -44,9 +45,10 @@ impl Raft {
         };
         Err(match error.api_error() {
             Some(ClientWriteError::ForwardToLeader(_)) => ChangeMembersError::Deposed,
-            Some(ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))) => {
-                ChangeMembersError::InProgress
-            }
+            Some(ClientWriteError::ChangeMembershipError(
+                ChangeMembershipError::InProgress(_)
+                | ChangeMembershipError::UncommittedLeaderLog(_),
+            )) => ChangeMembersError::InProgress,
             // This error comes from the first step: the second step expects the membership that the
             // first one made.
             Some(ClientWriteError::PreconditionFailed(
