@@ -794,7 +794,11 @@ mod tests {
         assert!(cpu.contains("too little CPU"), "{cpu}");
         let network = cause(&|one| one.round_trip = Duration::from_millis(100));
         assert!(network.contains("the network is slow: a round trip takes 99 ms"), "{network}");
-        assert!(cause(&|_| ()).contains("catching up"));
+        assert!(cause(&|_| ()).contains("the bandwidth was not measured"));
+        let unmeasured = cause(&|one| one.report.as_mut().unwrap().sync_usual_ms = None);
+        assert!(unmeasured.contains("the cause is unknown"), "{unmeasured}");
+        let hung = cause(&|one| one.report.as_mut().unwrap().sync_pending_ms = Some(9e3));
+        assert!(hung.contains("the disk is slow"), "{hung}");
     }
 
     #[test]

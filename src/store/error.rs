@@ -224,7 +224,7 @@ pub enum StoreError {
     Lagging { entries: u64 },
     /// This node is fenced.
     #[error(
-        "the state of this node is corrupt, so it serves no data; send the request to another node, \
+        "this node's state is corrupt, so it serves no data; send the request to another node, \
          and run bitacora doctor"
     )]
     Diverged,

@@ -47,8 +47,9 @@ pub struct HttpResponse {
 /// What differs between pools.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
-    /// Includes the TLS handshake. A machine that is down does not refuse a connection. Without this
-    /// limit, a call would wait until its deadline, and could not report that nothing was sent.
+    /// Includes the TLS handshake. A machine that is down does not refuse a connection. Without
+    /// this limit, a call would wait until its deadline, and could not report that nothing was
+    /// sent.
     pub(super) connect_timeout: Duration,
     /// A longer body is an error.
     pub(super) response_max_bytes: usize,

@@ -391,6 +391,17 @@ groups:
           description: "From 80% on, the node refuses new requests except deletes with status 503. First find out whether requests or data take the memory."
           runbook: docs/runbooks/BitacoraMemoryHigh.md
 
+      # A node that can rejoin does so within seconds. Then the next alert fires instead.
+      - alert: BitacoraStateDiverged
+        expr: bitacora_state_diverged{job="bitacora"} > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Node {{ $labels.instance }}: its state is corrupt, or differs from that of other nodes."
+          description: "The node could not replace its state by itself. First run bitacora doctor, which says why."
+          runbook: docs/runbooks/BitacoraStateDiverged.md
+
       # The node rejoins automatically in seconds. Its old data stays quarantined until an operator
       # removes it.
       - alert: BitacoraEntriesLost
@@ -401,8 +412,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.instance }}: the disk lost entries that the node had acknowledged."
-          description: "An older copy of the data was restored, or the disk does not honor fsync. First check with bitacora doctor whether the node votes again. Then check the disk."
+          summary: "Node {{ $labels.instance }} has lost or corrupted data that it had acknowledged."
+          description: "An older copy of the data was restored, or the disk or the memory is faulty. First check with bitacora doctor whether the node votes again. Then check the machine."
           runbook: docs/runbooks/BitacoraEntriesLost.md
 
       - alert: BitacoraApplyBehindCommit

@@ -271,6 +271,18 @@ tests:
         expr: max without (alertstate, job) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="BitacoraBackupOld",severity="warning",cluster="c"}', value: 1}]
 
+  - name: one node replaces its corrupt state at once, and another cannot
+    interval: 15s
+    input_series:
+      - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
+      - {series: 'bitacora_state_diverged{job="bitacora",cluster="c",instance="node1"}', values: 0 1 0x20}
+      - {series: 'bitacora_state_diverged{job="bitacora",cluster="c",instance="node2"}', values: 0 1x20}
+    promql_expr_test:
+      - {eval_time: 15s, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
+      - eval_time: 2m
+        expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
+        exp_samples: [{labels: '{alertname="BitacoraStateDiverged",severity="critical",instance="node2"}', value: 1}]
+
   - name: a disk lost what its node had acknowledged, and the old data is still there when the node is back
     interval: 15s
     input_series:

@@ -173,8 +173,8 @@ fn not_in_cluster(input: &DiagnosisInput<'_>, waits: &str) -> Finding {
 
 fn diverged(_: &MemberReport, report: &Report) -> CheckResult {
     let next = if report.fenced {
-        "the node serves no data. Unless it rejoins within a minute, restart it, which rebuilds its \
-         state from its disk. Test its memory: docs/runbooks/BitacoraStateDiverged.md"
+        "the node serves no data. Unless it rejoins within a minute, restart it, which rebuilds \
+         its state from its disk. Test its memory: docs/runbooks/BitacoraStateDiverged.md"
     } else {
         "the nodes may return different values. Start all voters, with the same build; then the \
          majority decides: docs/runbooks/BitacoraStateDiverged.md"
@@ -226,7 +226,7 @@ fn blocked_link(member_report: &MemberReport, _: &Report) -> CheckResult {
     Some(Warning.finding(
         "replication_blocked",
         "the leader's heartbeats reach the node, but its entries do not",
-        "check the MTU from the leader to the node (ping -M do -s 1472), and any proxy between them",
+        "check the MTU from the leader to the node (ping -M do -s 1472), and proxies between them",
     ))
 }
 

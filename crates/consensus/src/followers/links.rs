@@ -1,7 +1,8 @@
 //! Whether entries and snapshot chunks reach each follower.
 //!
-//! Socket buffers and proxies hide from a sender how much of a message has arrived. So each response
-//! to a heartbeat has a [`LinkReport`], and a transfer fails when these show that it has stalled.
+//! Socket buffers and proxies hide from a sender how much of a message has arrived. So each
+//! response to a heartbeat has a [`LinkReport`], and a transfer fails when these show that it has
+//! stalled.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

@@ -19,8 +19,8 @@ use crate::status::Status;
 const PAUSE_LEASES: u32 = 10;
 /// How long a majority must report that it cannot call the leader.
 const ONE_WAY_DURATION_MIN: Duration = Duration::from_secs(3);
-/// For this long, a node does not ask for the leadership that it has given up. If all nodes have the
-/// same fault, this also limits how often leadership moves.
+/// For this long, a node does not ask for the leadership that it has given up. If all nodes have
+/// the same fault, this also limits how often leadership moves.
 const COOLDOWN: Duration = Duration::from_mins(1);
 
 impl Leadership {

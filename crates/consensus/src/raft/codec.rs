@@ -558,7 +558,8 @@ mod tests {
         ) {
             prop_assert_eq!(decode_vote(encode_vote(&vote)), Ok(vote));
             prop_assert_eq!(decode_log_id(encode_log_id(one)), Ok(one));
-            let request = VoteRequest { vote, last_log_id: other, leadership_transfer_from: flag.then_some(vote) };
+            let leadership_transfer_from = flag.then_some(vote);
+            let request = VoteRequest { vote, last_log_id: other, leadership_transfer_from };
             let read = decode_vote_request(encode_vote_request(&request)).unwrap();
             prop_assert_eq!((read.vote, read.last_log_id), (vote, other));
             prop_assert_eq!(read.leadership_transfer_from, flag.then_some(vote));

@@ -5,7 +5,8 @@
 //! hash with those of the voters at the same index. Each node judges only itself.
 //!
 //! # Invariants
-//! - A hash fences a node only if a majority of all voters has one other hash, and the node's build.
+//! - A hash fences a node only if a majority of all voters has one other hash, and the node's
+//!   build.
 //! - A fenced node quarantines its data only while a majority of all voters agrees without it and
 //!   has every committed entry, no other node rejoins, and it has quarantined nothing before.
 

@@ -36,8 +36,8 @@ pub(crate) struct Freshness(Mutex<CommitReports>);
 struct CommitReports {
     /// The newest message: the commit index, and the time at which it was true.
     reported: Option<(Option<Index>, Duration)>,
-    /// An older one that is not applied yet. A follower that is always slightly behind never reaches
-    /// the newest.
+    /// An older one that is not applied yet. A follower that is always slightly behind never
+    /// reaches the newest.
     pending: Option<(Option<Index>, Duration)>,
     /// The newest time whose commits are all applied on this node.
     fresh: Option<Duration>,

@@ -208,9 +208,9 @@ impl PeerClient {
         }
     }
 
-    /// openraft relies on a follower having the entries that it has acknowledged. It asserts this in a
-    /// debug build, and panics at a conflict without a previous entry. So those responses become
-    /// errors, after which it backs off.
+    /// openraft relies on a follower having the entries that it has acknowledged. It asserts this
+    /// in a debug build, and panics at a conflict without a previous entry. So those responses
+    /// become errors, after which it backs off.
     fn validate_response(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,

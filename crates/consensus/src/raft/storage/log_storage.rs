@@ -3,8 +3,8 @@
 //! # Invariants
 //! - `append` returns when the entries can be read. Its callback runs after their fdatasync.
 //! - A vote for another node or term, a truncation, and a purge beyond the synced entries return
-//!   after their own fdatasync. They use the same queue as the entries, so nothing overtakes a vote.
-//!   Nothing else waits for the disk, because openraft handles no heartbeat meanwhile.
+//!   after their own fdatasync. They use the same queue as the entries, so nothing overtakes a
+//!   vote. Nothing else waits for the disk, because openraft handles no heartbeat meanwhile.
 //! - A reader gets at most [`READ_MAX_BYTES`] at a time, where openraft allows it.
 
 use std::fmt::Debug;
