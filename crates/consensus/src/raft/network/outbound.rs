@@ -28,12 +28,12 @@ use super::pacing::CatchUpPacing;
 use super::{commit_notify, messages};
 use crate::context::Context;
 use crate::followers::{ProgressTracker, SnapshotProgress, VoteRecord};
-use crate::raft::codec::CodecError;
+use crate::raft::codec::{CodecError, estimated_entry_len};
 use crate::raft::election::backoff::ElectionBackoff;
 use crate::raft::election::heartbeat_stats::SentHeartbeats;
 use crate::raft::membership::address_book::AddressBook;
 use crate::raft::snapshot::files::SnapshotFile;
-use crate::raft::types::{MemberNode, TypeConfig, Vote, log_id, position};
+use crate::raft::types::{Entry, LogId, MemberNode, TypeConfig, Vote, log_id, position};
 use crate::transcript::{Event, Peer};
 
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
@@ -45,6 +45,7 @@ type Call = bitacora_peer::BoxFuture<Result<Bytes, PeerError>>;
 
 /// A voter syncs before it responds. Its vote counts until the next election, however late it is.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(30);
+const PROBE_MAX_BYTES: usize = 4 << 10;
 
 /// What all clients use.
 #[derive(Clone)]
@@ -84,6 +85,7 @@ impl Network {
             kind,
             name: node.name.clone(),
             pacing: CatchUpPacing::default(),
+            matched: None,
             failed_at: None,
         }
     }
@@ -106,6 +108,8 @@ pub(crate) struct PeerClient {
     metrics: Arc<PeerMetrics>,
     name: NodeName,
     pacing: CatchUpPacing,
+    /// The end of the last request that the follower has accepted.
+    matched: Option<LogId>,
     /// The end of this node's log when a failure was last logged.
     failed_at: Option<Index>,
 }
@@ -339,6 +343,16 @@ impl PeerClient {
     }
 }
 
+/// While openraft searches for the end of a follower's log, the follower refuses the entries or has
+/// them already. Full messages would waste a thin link.
+fn shorten_probe(entries: &mut Vec<Entry>) {
+    let mut bytes = 0;
+    entries.retain(|entry| {
+        bytes += estimated_entry_len(entry);
+        bytes <= PROBE_MAX_BYTES
+    });
+}
+
 pub(crate) fn broken_rpc_error(why: impl std::fmt::Display) -> PeerError {
     PeerError::Broken(why.to_string())
 }
@@ -393,10 +407,13 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
 
     async fn append_entries(
         &mut self,
-        request: AppendEntriesRequest<TypeConfig>,
+        mut request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> AppendStreamItem {
         let previous = request.prev_log_id;
+        if previous != self.matched {
+            shorten_probe(&mut request.entries);
+        }
         let end = request.entries.last().map(|entry| entry.log_id).or(previous);
         let response = match self.kind {
             ClientKind::Log => {
@@ -415,7 +432,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             ClientKind::Heartbeat => self.heartbeat(request).await?,
         };
         Ok(match response {
-            AppendResponse::Success => Ok(end),
+            AppendResponse::Success => {
+                self.matched = end;
+                Ok(end)
+            }
             // `validate_response` has refused a conflict without a previous entry.
             AppendResponse::Conflict => {
                 Err(AppendError::Conflict { log_id: previous.unwrap_or(log_id(0, 0)), hint: None })
