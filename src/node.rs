@@ -322,8 +322,9 @@ impl Node {
         };
         self.environment.observe_consensus(&consensus);
         consensus.leadership.spawn_crash_detector(peer_disconnects);
-        let quarantined = quarantine::dir_names(disk, &self.config.node.data_dir);
-        consensus.cluster.spawn_replica_checker(!quarantined.is_empty());
+        let (files, dir) = (self.os.disk.clone(), self.config.node.data_dir.clone());
+        let is_repeat = move || !quarantine::dir_names(&*files, &dir).is_empty();
+        consensus.cluster.spawn_replica_checker(is_repeat);
         let store = supervised_store.get_or_init(|| self.start_store(&consensus)).clone();
         let address = NodeIdentity { cluster: identity.cluster, node: identity.node };
         let inbox = Inbox::new(Some(address), Arc::new(consensus.clone()));

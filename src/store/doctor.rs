@@ -362,8 +362,9 @@ fn no_leader(
     Severity::Critical.finding(
         "no_leader",
         format!("no writes: {responding} of {all} voters respond, but there is no leader"),
-        "wait a few seconds for an election. If there is still no leader, the nodes cannot \
-         reach each other: compare GET /v1/cluster?forward=false of all nodes",
+        "wait for an election: a few seconds, or ten syncs of a slow disk. If there is still no \
+         leader, the nodes cannot reach each other: compare \
+         GET /v1/cluster?forward=false of all nodes",
     )
 }
 

@@ -224,6 +224,9 @@ pub(crate) struct ControlResponse {
     /// What the responding node knows about the disks of all members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) durability: Option<DurabilityReport>,
+    /// Whether the responding node must not use its state.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_fenced: bool,
     /// Absent if the responding node is fenced, or does not know its hash at that index.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replica: Option<ReplicaHash>,
@@ -259,6 +262,7 @@ impl ControlResponse {
             leases: Vec::new(),
             format: Format::NEWEST.get(),
             durability: None,
+            is_fenced: false,
             replica: None,
             wall_unix_ms: None,
             retry_reason: None,

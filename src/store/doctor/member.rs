@@ -1,6 +1,7 @@
 //! Findings about a single member. A new one is a function that is listed in [`MEMBER_CHECKS`].
 
 use std::fmt;
+use std::time::Duration;
 
 use bitacora_admission::{HIGH_PERCENT, REFUSAL_PERCENT};
 use bitacora_consensus::members::DATA_CORRUPT_MESSAGE;
@@ -12,6 +13,8 @@ use super::{DiagnosisInput, Finding, MemberReport, Report, Severity, SnapshotPro
 const STARTING: &str = "starting";
 /// A disk is slow if a sync usually takes this long.
 const SYNC_SLOW_MS: f64 = 50.0;
+/// A node is behind if it has lacked an entry for this long, although it still counts as healthy.
+const LAG_REPORTED: Duration = Duration::from_secs(2);
 /// A disk hangs if entries have waited this long for a sync.
 const SYNC_HUNG_MS: f64 = 2_000.0;
 /// A node has taken its first measurements after this time.
@@ -94,7 +97,8 @@ fn no_report(input: &DiagnosisInput<'_>, member_report: &MemberReport, reason: &
             .to_owned()
     };
     let next = format!(
-        "start the node with its old disk, or repair the network to it. If its process runs but \
+        "start the node with its old disk, or repair the network to it from the node that made \
+         this diagnosis: a firewall may block only that direction. If its process runs but \
          hangs, first stop it with kill -9: its data is safe on the disk. If the node exits again, \
          the last lines of its log say why. If the node listens at another address now, correct \
          its own entry in --peers, or its --advertise. {otherwise}"
@@ -173,8 +177,9 @@ fn not_in_cluster(input: &DiagnosisInput<'_>, waits: &str) -> Finding {
 
 fn diverged(_: &MemberReport, report: &Report) -> CheckResult {
     let next = if report.fenced {
-        "the node serves no data. Unless it rejoins within a minute, restart it, which rebuilds \
-         its state from its disk. Test its memory: docs/runbooks/BitacoraStateDiverged.md"
+        "the node serves no data, but still votes. First start all missing voters. If it then \
+         cannot repair itself, restart it, which rebuilds its state from its disk. Test its \
+         memory: docs/runbooks/BitacoraStateDiverged.md"
     } else {
         "the nodes may return different values. Start all voters, with the same build; then the \
          majority decides: docs/runbooks/BitacoraStateDiverged.md"
@@ -226,7 +231,7 @@ fn blocked_link(member_report: &MemberReport, _: &Report) -> CheckResult {
     Some(Warning.finding(
         "replication_blocked",
         "the leader's heartbeats reach the node, but its entries do not",
-        "check the MTU from the leader to the node (ping -M do -s 1472), and proxies between them",
+        "check the MTU and any proxy from the leader to the node: docs/runbooks/README.md#links",
     ))
 }
 
@@ -234,7 +239,7 @@ fn one_way_link(_: &MemberReport, report: &Report) -> CheckResult {
     Some(Warning.finding(
         "leader_unreachable",
         report.leader_call_error.clone()?,
-        "let every node connect to every other one; until then this node is not ready",
+        "the node is not ready until the link works: docs/runbooks/README.md#links",
     ))
 }
 
@@ -295,10 +300,11 @@ fn snapshot_in_progress(_: &MemberReport, report: &Report) -> CheckResult {
 /// The node is behind. Names the cause: the disk, the network or the CPU.
 fn lagging(member_report: &MemberReport, report: &Report) -> CheckResult {
     let is_explained = report.snapshot.is_some();
-    let status = member_report
-        .leader_view
-        .as_ref()
-        .filter(|status| !status.is_caught_up() && !status.is_blocked && !is_explained)?;
+    let status = member_report.leader_view.as_ref().filter(|status| {
+        (!status.is_caught_up() || status.lag >= LAG_REPORTED)
+            && !status.is_blocked
+            && !is_explained
+    })?;
     let round_trip = member_report.round_trip.as_secs_f64() * 1e3;
     let over_network = round_trip - report.runtime_late_worst_ms.unwrap_or_default();
     let (cause, next) =
@@ -345,8 +351,8 @@ fn slow_disk(_: &MemberReport, report: &Report) -> CheckResult {
     Some(Warning.finding(
         "slow_disk",
         what,
-        "check what else uses the disk; a leader with a slow disk transfers leadership \
-         automatically",
+        "check what else uses the disk. Leadership moves by itself if another disk is much faster. \
+         If all are slow, give writes more time: timeout=, --timeout or request_timeout_ms",
     ))
 }
 

@@ -323,6 +323,12 @@ impl ProgressTracker {
         elapsed.get(elapsed.len() / 2).copied()
     }
 
+    /// How long `node` took to sync its last entries; zero if that is not known.
+    pub(crate) fn last_sync_latency(&self, node: RaftId) -> Duration {
+        let last = self.table().members.get(&node).and_then(|it| it.sync_latencies.back().copied());
+        last.unwrap_or_default().1
+    }
+
     /// Records committed entries that members are known to have on disk (RC3).
     pub(crate) fn merge_acknowledged(&self, known: impl IntoIterator<Item = (RaftId, Position)>) {
         let mut table = self.table();

@@ -20,7 +20,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use super::Leadership;
-use crate::control::{ControlRequest, send_control_request};
+use crate::control::{ControlRequest, ControlResponse, send_control_request};
 use crate::followers::{MemberStatus, SpaceLevel, VOTER_LAG_MAX_ENTRIES};
 use crate::status::{Role, Status};
 use crate::transcript::Event;
@@ -160,7 +160,7 @@ impl Leadership {
         Ok(rank_successors(voters, tolerance))
     }
 
-    /// Probes each eligible voter. Returns the voters that run, and for each
+    /// Probes each eligible voter. Returns the voters that run and are not fenced, and for each
     /// one whether its response was late. A slow voter can still lead.
     async fn probe_successors(
         &self,
@@ -176,7 +176,10 @@ impl Leadership {
                 &ControlRequest::Hello,
             );
             let response = timeout(wait_max, request).await;
-            let runs = !matches!(response, Ok(Err(PeerError::Unreachable(_))));
+            let runs = !matches!(
+                response,
+                Ok(Err(PeerError::Unreachable(_)) | Ok(ControlResponse { is_fenced: true, .. }))
+            );
             runs.then_some((node, !matches!(response, Ok(Ok(_)))))
         };
         join_all(eligible.into_iter().map(probe)).await.into_iter().flatten().collect()
@@ -198,12 +201,13 @@ impl Leadership {
             if let Some(successor) = before.member(*to) {
                 self.raft.context().transcript.log(&Event::LeadershipTransfer(successor.into()));
             }
-            if self.raft.transfer_leadership(*to).await.is_err() {
+            // The successor first syncs the entries that it lacks, and its vote. If it has not
+            // started an election after this time, the next one is asked.
+            let sync = self.raft.followers().last_sync_latency(*to);
+            let wait_max = self.raft.timing().election_timeout_min * 2 + sync * 3;
+            if self.raft.transfer_leadership(*to, wait_max * 2).await.is_err() {
                 break;
             }
-            // The successor first gets the entries that it lacks. If it has not started an election
-            // after this time, the next one is asked.
-            let wait_max = self.raft.context().timing.election_timeout_min.saturating_mul(2);
             let status =
                 self.raft.wait_for_status(deadline.min(Instant::now() + wait_max), is_over).await;
             if status.term > before.term || Instant::now() >= deadline {

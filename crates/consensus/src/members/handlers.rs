@@ -114,6 +114,7 @@ impl Cluster {
         let cluster = identity.cluster.to_string();
         ControlResponse {
             raft_id: Some(identity.node.get()),
+            is_fenced: self.inner.raft.divergence().is_fenced(),
             instance: Some(self.inner.advertised.instance.get()),
             ..ControlResponse::new(&identity.name, Some(cluster), begun)
         }

@@ -75,7 +75,7 @@ fn build() -> String {
 
 impl Cluster {
     /// Starts to check this node's state. `is_repeat`: the node has quarantined data before.
-    pub fn spawn_replica_checker(&self, is_repeat: bool) {
+    pub fn spawn_replica_checker(&self, is_repeat: impl Fn() -> bool + Send + 'static) {
         let (this, tasks) = (self.clone(), &self.inner.raft.context().tasks);
         let stop = tasks.stop_token();
         tasks.spawn("replica-check", OnError::StopNode, async move {
@@ -104,15 +104,16 @@ impl Cluster {
         }
     }
 
-    async fn compare_and_heal(&self, is_repeat: bool) {
+    async fn compare_and_heal(&self, is_repeat: impl Fn() -> bool) {
         let divergence = self.inner.raft.divergence();
         loop {
             sleep(CHECK_INTERVAL).await;
             self.compare().await;
             if divergence.is_fenced()
-                && let Err(why) = self.heal(is_repeat).await
+                && let Err(why) = self.heal(is_repeat()).await
             {
-                divergence.set_unresolved(Some(format!("it keeps its data, because {why}")));
+                divergence
+                    .set_unresolved(Some(format!("the node cannot repair itself, because {why}")));
             }
         }
     }
@@ -188,10 +189,12 @@ impl Cluster {
     async fn heal(&self, is_repeat: bool) -> Result<(), String> {
         let (raft, status) = (&self.inner.raft, self.inner.raft.status());
         if status.role == Role::Leader {
-            return self.transfer_to_intact_voter().await;
+            let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
+            let transferred = self.inner.leadership.transfer(None, deadline).await;
+            return transferred.map(drop).map_err(|_| "no intact voter has taken over".to_owned());
         }
         if is_repeat {
-            return Err("it has quarantined data before".to_owned());
+            return Err("it has data in quarantine/ already".to_owned());
         }
         let leader = raft.active_leader(&status).ok_or("there is no leader")?;
         let me = raft.context().me;
@@ -201,16 +204,6 @@ impl Cluster {
             Ok(ControlResponse { retry_reason: None, .. }) => self.withdraw_and_rejoin().await,
             response => Err(retry_reason(&response)),
         }
-    }
-
-    async fn transfer_to_intact_voter(&self) -> Result<(), String> {
-        for voter in self.voter_hashes(self.applied_index()).await.into_keys() {
-            let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
-            if self.inner.leadership.transfer(Some(voter), deadline).await.is_ok() {
-                return Ok(());
-            }
-        }
-        Err("no other voter with an intact state can lead".to_owned())
     }
 
     /// While this node acknowledges entries, the leader cannot know that a majority has all of them

@@ -42,7 +42,7 @@ impl ElectionBackoff {
             *state = State::default();
         }
         // The other disks are probably as slow, unless this one has hung.
-        let delay = sync.min(context.stall_timeout()) * 2
+        let delay = sync.min(context.stall_timeout() * (1 << state.steps)) * 2
             + context.timing.heartbeat_interval * ((1 << state.steps) - 1);
         let [random, ..] = context.os.random.next_u64().to_le_bytes();
         let jitter = delay * random.into() / 256;

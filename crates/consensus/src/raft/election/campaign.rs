@@ -34,20 +34,22 @@ impl Raft {
     }
 
     /// Asks `to` to campaign, and all others to vote for it although this leader is
-    /// alive.
-    pub(crate) async fn transfer_leadership(&self, to: RaftId) -> Result<(), RaftStopped> {
-        // Otherwise this node would be elected again before it has asked the next successor.
-        self.inner.log.backoff.extend(self.now() + self.context().stall_timeout());
+    /// alive. This node does not campaign for `pause`, unless a leader is elected.
+    pub(crate) async fn transfer_leadership(
+        &self,
+        to: RaftId,
+        pause: Duration,
+    ) -> Result<(), RaftStopped> {
+        self.inner.log.backoff.extend(self.now() + pause);
         self.inner.openraft.trigger().transfer_leader(to.get()).await.map_err(|_| RaftStopped)
     }
 
     /// Stops proposals and heartbeats, and lets the others elect a leader. If they have not after
     /// `pause`, this node campaigns again.
     pub(crate) async fn step_down(&self, pause: Duration) {
-        self.inner.log.backoff.extend(self.now() + pause);
         // A successor would wait for all entries of this log. With this node as the successor, the
         // others only expire its lease. `wait_for_failure` reports an error.
-        let _ = self.transfer_leadership(self.context().me.node).await;
+        let _ = self.transfer_leadership(self.context().me.node, pause).await;
     }
 
     /// Expires the lease of `leader` in `term`, so that this node can vote for another node at

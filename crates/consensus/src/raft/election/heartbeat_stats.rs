@@ -31,9 +31,10 @@ impl HeartbeatStats {
         lock(&self.0)
     }
 
-    /// Records entries from a leader.
-    pub(crate) fn record_contact(&self, now: Duration) {
-        self.lock().last_contact = Some(now);
+    /// Records entries from a leader. Heartbeats may have come while they were synced.
+    pub(crate) fn record_contact(&self, received_at: Duration) {
+        let mut received = self.lock();
+        received.last_contact = received.last_contact.max(Some(received_at));
     }
 
     /// Records a heartbeat. Returns the time since the previous one, and how many missed heartbeats
@@ -123,6 +124,14 @@ impl SentHeartbeats {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_slow_sync_does_not_make_the_last_contact_older() {
+        let (stats, second) = (HeartbeatStats::default(), Duration::from_secs(1));
+        stats.record_heartbeat(second * 3, second);
+        stats.record_contact(second);
+        assert_eq!(stats.last_contact(), Some(second * 3));
+    }
 
     const fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
