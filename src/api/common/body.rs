@@ -112,7 +112,7 @@ pub(crate) async fn read_chunks(
     let mut permit = request_budget(&head.extensions).acquire(0)?;
     // `collect` would keep every chunk until the end, and a one-byte chunk takes 40 bytes.
     let mut joined = BytesMut::new();
-    while let Some(data) = next_chunk(&mut body, deadline(joined.len())).await? {
+    while let Some(data) = next_chunk(&mut body, head, deadline(joined.len())).await? {
         let length = joined.len().saturating_add(data.len());
         check_length(length as u64)?;
         permit.resize(charged_bytes(length))?;
@@ -124,13 +124,23 @@ pub(crate) async fn read_chunks(
     Ok(permit.attach(joined.freeze()))
 }
 
-async fn next_chunk(body: &mut Body, deadline: Instant) -> Result<Option<Bytes>, ApiError> {
+async fn next_chunk(
+    body: &mut Body,
+    head: &Parts,
+    deadline: Instant,
+) -> Result<Option<Bytes>, ApiError> {
     match tokio::time::timeout_at(deadline, body.frame()).await {
         Ok(None) => Ok(None),
         Ok(Some(Ok(frame))) => Ok(Some(frame.into_data().unwrap_or_default())),
         Ok(Some(Err(error))) => {
             let detail = format!("the body is incomplete ({error}); send the request again");
             Err(ApiError::new(ErrorCode::BadRequest, detail))
+        }
+        // The client has sent its body in time.
+        Err(_) if head.headers.contains_key(FORWARDED_BY) => {
+            let detail = "the request did not reach the leader in time: the link between the \
+                          nodes is slow; use a longer timeout=, or send it to the leader";
+            Err(ApiError::new(ErrorCode::Overloaded, detail))
         }
         Err(_) => {
             let detail = "the body did not arrive in time: it must arrive within 10 s and within \
