@@ -14,6 +14,9 @@ use bitacora_types::RaftId;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A probe fills an Ethernet frame, and now and then a jumbo frame.
+const PROBE_BYTES: [usize; 5] = [1500, 1500, 1500, 1500, JUMBO_BYTES];
+const JUMBO_BYTES: usize = 9000;
 
 pub(super) fn spawn(raft: Raft, proxy: Proxy, tasks: &Tasks) {
     let stop = tasks.stop_token();
@@ -29,9 +32,10 @@ pub(super) fn spawn(raft: Raft, proxy: Proxy, tasks: &Tasks) {
 
 async fn run(raft: &Raft, proxy: &Proxy) {
     let mut failed_before = None;
-    loop {
+    for bytes in PROBE_BYTES.into_iter().cycle() {
         tokio::time::sleep(PROBE_INTERVAL).await;
-        let failure = probe(raft, proxy).await;
+        let bytes = if failed_before.is_some() { JUMBO_BYTES } else { bytes };
+        let failure = probe(raft, proxy, bytes).await;
         let leader = failure.as_ref().map(|(leader, _)| *leader);
         let is_repeated = std::mem::replace(&mut failed_before, leader) == leader;
         let failure = failure.filter(|_| is_repeated);
@@ -43,10 +47,11 @@ async fn run(raft: &Raft, proxy: &Proxy) {
 }
 
 /// The leader and the reason, if a request fails while the leader's heartbeats arrive.
-async fn probe(raft: &Raft, proxy: &Proxy) -> Option<(RaftId, String)> {
+async fn probe(raft: &Raft, proxy: &Proxy, bytes: usize) -> Option<(RaftId, String)> {
     let status = raft.status();
     let leader = raft.active_leader(&status).filter(|_| status.role != Role::Leader)?;
-    let error = proxy.probe(&leader.url, PROBE_TIMEOUT.max(raft.leader_lease())).await.err()?;
+    let error =
+        proxy.probe(&leader.url, bytes, PROBE_TIMEOUT.max(raft.leader_lease())).await.err()?;
     let reason = format!(
         "this node receives heartbeats from {}, but cannot call it at {} ({error}); check the \
          firewall, DNS and the MTU in that direction",

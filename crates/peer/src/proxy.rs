@@ -96,12 +96,17 @@ impl Proxy {
         .await
     }
 
-    /// Sends a control request that changes nothing, padded to more than one Ethernet frame.
+    /// Sends a control request that changes nothing, padded to `bytes`.
     ///
     /// # Errors
     /// There was no response at all.
-    pub async fn probe(&self, node: &NodeUrl, timeout: Duration) -> Result<(), PeerError> {
-        let body = format!("{:1500}", r#"{"type":"hello"}"#).into();
+    pub async fn probe(
+        &self,
+        node: &NodeUrl,
+        bytes: usize,
+        timeout: Duration,
+    ) -> Result<(), PeerError> {
+        let body = format!("{:bytes$}", r#"{"type":"hello"}"#).into();
         self.send(node, request(Message::new(Rpc::Control, body)), timeout).await.map(drop)
     }
 

@@ -22,11 +22,19 @@ struct State {
     /// Elections since the last leader.
     steps: u32,
     until: Duration,
+    paused_until: Duration,
 }
 
 impl ElectionBackoff {
     pub(crate) fn is_active(&self, now: Duration) -> bool {
-        now < lock(&self.0).until
+        let state = lock(&self.0);
+        now < state.until.max(state.paused_until)
+    }
+
+    /// Backs off until this time, whoever leads. Two nodes behind one broken link must not take
+    /// turns.
+    pub(crate) fn pause(&self, until: Duration) {
+        lock(&self.0).paused_until = until;
     }
 
     /// Backs off until this time, or until a leader is elected.
@@ -39,7 +47,7 @@ impl ElectionBackoff {
     pub(crate) fn record_vote(&self, context: &Context, is_elected: bool, sync: Duration) {
         let mut state = lock(&self.0);
         if is_elected {
-            *state = State::default();
+            (state.steps, state.until) = (0, Duration::ZERO);
         }
         // The other disks are probably as slow, unless this one has hung.
         let delay = sync.min(context.stall_timeout() * (1 << state.steps)) * 2

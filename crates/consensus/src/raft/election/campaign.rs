@@ -47,6 +47,7 @@ impl Raft {
     /// Stops proposals and heartbeats, and lets the others elect a leader. If they have not after
     /// `pause`, this node campaigns again.
     pub(crate) async fn step_down(&self, pause: Duration) {
+        self.inner.log.backoff.pause(self.now() + pause);
         // A successor would wait for all entries of this log. With this node as the successor, the
         // others only expire its lease. `wait_for_failure` reports an error.
         let _ = self.transfer_leadership(self.context().me.node, pause).await;
