@@ -134,6 +134,7 @@ impl BackupScheduler {
     /// last one.
     fn write(&self) -> io::Result<()> {
         let disk = &*self.store.inner.os.disk;
+        self.store.check_undisputed().map_err(io::Error::other)?;
         let backup = self.store.backup().map_err(io::Error::other)?;
         let name = format!("{}{:020}{SUFFIX}", self.prefix(), backup.header.index);
         let file = self.dir.join(name);

@@ -228,6 +228,12 @@ pub enum StoreError {
          and run bitacora doctor"
     )]
     Diverged,
+    /// No majority decides between the state of this node and that of another one.
+    #[error(
+        "this node's state differs from that of another node, and may be wrong; run bitacora \
+         doctor. consistency=stale (--stale) takes a backup anyway"
+    )]
+    Disputed,
     /// This node's data is too old for a client that follows the log.
     #[error(
         "the data of this node is {} ms old: the node is cut off or behind, or there is no \
@@ -362,7 +368,9 @@ impl StoreError {
             Self::WriteIdConflict => (ErrorCode::OtherWrite, NotApplied, None),
             Self::WriteCancelled => (ErrorCode::WriteCancelled, NotApplied, None),
             Self::Stale { .. } => (ErrorCode::NotReady, NotApplied, None),
-            Self::Lagging { .. } | Self::Diverged => (ErrorCode::NotReady, NotApplied, Some(1000)),
+            Self::Lagging { .. } | Self::Diverged | Self::Disputed => {
+                (ErrorCode::NotReady, NotApplied, Some(1000))
+            }
             Self::BadAcks { .. } => (ErrorCode::BadAcks, NotApplied, None),
             Self::PreconditionFailed { .. } => (ErrorCode::PreconditionFailed, NotApplied, None),
             Self::LockTaken { .. } => (ErrorCode::LockTaken, NotApplied, None),

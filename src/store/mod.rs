@@ -299,6 +299,12 @@ impl Store {
         if self.divergence().is_fenced() { Err(StoreError::Diverged) } else { Ok(()) }
     }
 
+    /// Like [`Store::check_not_fenced`], and fails with [`StoreError::Disputed`] too.
+    pub fn check_undisputed(&self) -> Result<(), StoreError> {
+        self.check_not_fenced()?;
+        if self.divergence().is_suspect() { Err(StoreError::Disputed) } else { Ok(()) }
+    }
+
     /// Why this node cannot call its leader, although heartbeats arrive.
     pub fn leader_call_error(&self) -> Option<String> {
         self.inner.consensus.raft.call_error(self.status().leader?)

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use axum::http::Request;
 use bitacora_os::fake::TearPolicy;
+use bitacora_state::{HistoryLimit, State};
 use bitacora_types::{Key, Value};
 use bytes::Bytes;
 use futures_util::future::select_all;
@@ -51,6 +52,9 @@ impl Simulation {
         (plan.has_secret, plan.snapshot_decode_time) = (false, Duration::ZERO);
         // The seed chooses the fault, and must not choose this with it.
         plan.is_legacy_mode = plan.seed.is_multiple_of(3);
+        if plan.seed % 5 == 4 {
+            (plan.snapshot_entries, plan.keep_bytes) = (25, 0);
+        }
         let mut run = Self::new(Arc::new(plan));
         run.bootstrap().await;
         run.wait_until(Duration::from_secs(3), |_| false).await;
@@ -176,6 +180,11 @@ impl Simulation {
             let txn = json!({"if": account("1000"), "then": account("0"), "else": account("1")});
             let status = send(&self.net, via, "POST", "/v1/txn", txn.to_string()).await;
             ensure(status != 400, "the transaction is not valid")?;
+            // Otherwise the next snapshot would find the old value in the history.
+            for at in victims {
+                let forget = |state: &mut State| state.set_history_limit(HistoryLimit::of_bytes(0));
+                self.consensus(*at).unwrap().raft.tamper(forget);
+            }
         }
         for at in victims {
             let knows =
@@ -201,7 +210,11 @@ impl Simulation {
         self.kill_nodes(minority).await;
         self.corrupt(&victims, intact).await?;
         self.expect_data_kept(victims[0], "without a majority").await?;
-        self.expect_write(&[intact], self.failover_bound()).await?;
+        // The returning nodes may now get a snapshot, which must not have the wrong state.
+        for _ in 0..self.plan.snapshot_entries * 2 {
+            self.expect_write(&[intact], self.failover_bound()).await?;
+        }
+        self.wait_until(Duration::from_secs(1), |_| false).await;
 
         minority.iter().for_each(|at| self.start_node(*at));
         let deadline = Instant::now() + SETUP_TIMEOUT * 2;

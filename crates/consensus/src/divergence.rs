@@ -2,13 +2,16 @@
 //!
 //! # Invariants
 //! - A node that knows its state to be wrong is *fenced* until it restarts: it serves no data,
-//!   proposes nothing, and neither writes nor sends a snapshot. It still votes and stores entries,
+//!   proposes nothing, and treats snapshots as below. It still votes and stores entries,
 //!   because its log is not affected.
+//! - While hashes differ and no majority decides, the state is *disputed*. The node serves, but
+//!   writes no snapshot, and sends only a confirmed one: a copy of its state would vote for it.
 
 use std::sync::{Mutex, OnceLock};
 
 use bitacora_os::lock;
 use bitacora_state::Corruption;
+use bitacora_types::Index;
 
 /// What is wrong with this node's state.
 #[derive(Default)]
@@ -16,12 +19,28 @@ pub struct Divergence {
     fenced: OnceLock<String>,
     /// Why a fenced node does not rejoin, or else a difference that no majority decides.
     unresolved: Mutex<Option<String>>,
+    /// The last index at which a majority had the same hash.
+    confirmed: Mutex<Option<Index>>,
 }
 
 impl Divergence {
     /// Whether this node must not use its state.
     pub fn is_fenced(&self) -> bool {
         self.fenced.get().is_some()
+    }
+
+    /// Whether this node is fenced, or its state is disputed.
+    pub fn is_suspect(&self) -> bool {
+        self.is_fenced() || lock(&self.unresolved).is_some()
+    }
+
+    pub(crate) fn may_send_snapshot(&self, upto: Option<Index>) -> bool {
+        !self.is_suspect() || upto <= *lock(&self.confirmed)
+    }
+
+    pub(crate) fn confirm(&self, index: Index) {
+        *lock(&self.confirmed) = Some(index);
+        self.set_unresolved(None);
     }
 
     /// What an operator must know, without the names of keys; `None` if nothing is wrong.

@@ -76,7 +76,7 @@ impl Consensus {
         raft.members.set(MemberRole::Learner, status.members.len().saturating_sub(voters) as u64);
         raft.quorum_size.set(if voters == 0 { 0 } else { status.quorum as u64 });
         let view = self.raft.view();
-        state.diverged.set_bool(self.raft.divergence().describe().is_some());
+        state.diverged.set_bool(self.raft.divergence().is_suspect());
         state.keys.set(view.len() as u64);
         state.key_value_bytes.set(view.key_bytes().saturating_add(view.value_bytes()));
         state.history_size.set(view.history_bytes());

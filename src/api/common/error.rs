@@ -316,6 +316,7 @@ impl From<StoreError> for ApiError {
             | StoreError::Behind { .. }
             | StoreError::Lagging { .. }
             | StoreError::Diverged
+            | StoreError::Disputed
             | StoreError::Stale { .. }
             | StoreError::KeyNotFound
             | StoreError::StateFull { .. }

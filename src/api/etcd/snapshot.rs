@@ -44,6 +44,7 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotRespo
         tracing::warn!(event = "stale_snapshot", %error, "a snapshot may lack newer writes");
     }
     call.access.revalidate(&app)?;
+    app.store.check_undisputed()?;
     let backup = app.store.backup()?;
     let view = app.store.state_view(Consistency::Stale).value;
     let extent = (view.applied().map(|at| at.index).unwrap_or_default(), view.estimated_bytes());

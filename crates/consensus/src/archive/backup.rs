@@ -158,7 +158,8 @@ impl Backup {
             keys: view.len() as u64,
             snapshot_bytes: 0,
             created_unix_ms: context.os.clock.wall_unix_ms(),
-            current: is_current(&status, term, staleness, raft.leader_lease()),
+            current: is_current(&status, term, staleness, raft.leader_lease())
+                && !raft.divergence().is_suspect(),
             staleness_ms: staleness.map(ms),
             members: status.members.iter().map(|member| member.name.to_string()).collect(),
         };

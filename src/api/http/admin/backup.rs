@@ -29,10 +29,10 @@ pub(crate) async fn backup(State(app): State<App>, head: Parts) -> Result<Respon
     let consistency = params.consistency()?;
     let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
     params.refuse_unknown(BACKUP_PARAMS)?;
-    app.store.check_not_fenced()?;
     let access = Access::from_extensions(&app, &head.extensions);
     let transfer = Transfer::admit(&app, &access, &request_budget(&head.extensions)).await?;
     if consistency != Consistency::Stale {
+        app.store.check_undisputed()?;
         read::barrier(&app, &access, Consistency::Linearizable, deadline).await?;
     }
     let backup = app.store.backup()?;

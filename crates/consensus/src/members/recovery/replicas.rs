@@ -151,21 +151,8 @@ impl Cluster {
         join_all(requests).await.into_iter().flatten().collect()
     }
 
-    /// The leader asks all voters, so the others need not while they agree with it.
-    async fn agrees_with_leader(&self) -> bool {
-        let (status, index) = (self.inner.raft.status(), self.applied_index());
-        let Some(leader) = status.leader().filter(|_| status.role != Role::Leader) else {
-            return false;
-        };
-        let own = self.replica_hash(index).await;
-        own.is_some() && own == self.request_hash(leader, index).await
-    }
-
     async fn compare(&self) {
         let (raft, divergence) = (&self.inner.raft, self.inner.raft.divergence());
-        if self.agrees_with_leader().await {
-            return divergence.set_unresolved(None);
-        }
         let index = self.applied_index();
         let Some(own) = self.replica_hash(index).await else { return };
         let hashes = self.voter_hashes(index).await;
@@ -176,7 +163,7 @@ impl Cluster {
         let difference =
             format!("this node's state hash differs from that of {}", others.join(", "));
         match judge(&own, &hashes, |includes| raft.is_quorum(includes)) {
-            Verdict::Confirmed => divergence.set_unresolved(None),
+            Verdict::Confirmed => divergence.confirm(index),
             Verdict::Outvoted => divergence.fence(&format!("{difference} at index {index}"), None),
             Verdict::Disputed => divergence.set_unresolved(Some(format!(
                 "{difference}, and no majority with the same build shows which one is right"

@@ -17,7 +17,7 @@ use crate::followers::SnapshotTransferGuard;
 use crate::raft::network::messages::{self, ChunkResponse, SnapshotChunk};
 use crate::raft::network::outbound::{PeerClient, Snapshot, broken_rpc_error, decode_response};
 use crate::raft::network::pacing::{self, SnapshotPacing};
-use crate::raft::types::Vote;
+use crate::raft::types::{Vote, position};
 
 /// Bytes of a snapshot in one message.
 const CHUNK_BYTES: u64 = 512 << 10;
@@ -53,7 +53,11 @@ impl PeerClient {
         // The next chunk is read while this one is in transit.
         let mut ahead = read(0);
         loop {
-            if shared.context.divergence.is_fenced() {
+            if !shared
+                .context
+                .divergence
+                .may_send_snapshot(meta.last_log_id.map(|id| position(id).index))
+            {
                 return Err(broken_rpc_error("the state of this node has diverged"));
             }
             let (_, part) = if ahead.0 == offset { ahead } else { read(offset) };

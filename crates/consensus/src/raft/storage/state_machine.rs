@@ -159,12 +159,12 @@ impl Shared {
     /// A wrong state must not replace the good snapshot and the log, from which a restart heals it.
     fn write_snapshot(&self, view: &StateView, meta: &SnapshotMeta) -> io::Result<SnapshotFile> {
         let divergence = &self.context.divergence;
-        if !divergence.is_fenced()
+        if !divergence.is_suspect()
             && let Err(corruption) = view.check_all()
         {
             divergence.fence_for_corruption(&corruption);
         }
-        if divergence.is_fenced() {
+        if divergence.is_suspect() {
             return Err(io::Error::new(io::ErrorKind::WouldBlock, "the state has diverged"));
         }
         self.snapshots.build(view, meta)
@@ -525,7 +525,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             match self.build().await {
                 Ok(snapshot) => break snapshot,
                 // Without a snapshot the log only grows. So wait until there is space, until the
-                // system allows another thread, or until a fenced node stops.
+                // system allows another thread, or until the state is confirmed.
                 Err(error)
                     if disk::is_full(&error)
                         || matches!(
