@@ -54,18 +54,12 @@ struct SimClock {
     /// Microseconds that this clock gains per second.
     drift: i64,
     wall_offset_ms: Arc<AtomicI64>,
-    /// The last result, for threads that do not know the simulated time.
-    last_us: AtomicU64,
 }
 
 impl Clock for SimClock {
     fn monotonic(&self) -> Duration {
-        if tokio::runtime::Handle::try_current().is_err() {
-            return Duration::from_micros(self.last_us.load(Ordering::Relaxed));
-        }
         let elapsed = i64::try_from((Instant::now() - self.start).as_micros()).unwrap();
         let elapsed = u64::try_from(elapsed + elapsed * self.drift / 1_000_000).unwrap();
-        self.last_us.store(elapsed, Ordering::Relaxed);
         Duration::from_micros(elapsed)
     }
 
@@ -153,7 +147,6 @@ impl Host {
             start: self.started,
             drift: self.drift,
             wall_offset_ms: self.wall_offset_ms.clone(),
-            last_us: AtomicU64::new(0),
         })
     }
 

@@ -245,8 +245,11 @@ where
     T: Send,
     E: Send + From<io::Error>,
 {
+    let runtime = tokio::runtime::Handle::try_current();
     std::thread::scope(|scope| {
         let yielding = || {
+            // Outside of the runtime, `work` would read the real clock in a simulation.
+            let _runtime = runtime.as_ref().map(tokio::runtime::Handle::enter);
             // If this fails, the thread has normal priority. On other systems, niceness applies to
             // the whole process, so it is not set there.
             #[cfg(target_os = "linux")]
@@ -379,6 +382,12 @@ mod tests {
         exit_with_parent(std::os::unix::process::parent_id()).unwrap();
         // The test is not a child of process 1, so that must be the only error.
         assert_eq!(exit_with_parent(1).unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn background_work_reads_the_clock_of_the_runtime() {
+        let now = run_at_low_priority(|| io::Result::Ok(tokio::time::Instant::now()));
+        assert_eq!(now.unwrap(), tokio::time::Instant::now());
     }
 
     #[test]
