@@ -225,7 +225,9 @@ impl Host {
         self.net.on_process_exit(self.index, has_power);
         self.disk =
             self.disk.after_crash(tear, derive_seed(self.plan.seed, self.incarnation << 8 | 7));
-        drop(process.internals);
+        // Breaks a cycle, which would keep the whole node: consensus holds its environment.
+        let consensus = process.internals.lock().unwrap().consensus.take();
+        drop(consensus);
         // Let the runtime drop the aborted tasks. It polls a limited number of tasks per turn.
         let is_clean = |turn| turn >= 4 && process.scope.live_tasks() == 0;
         for _ in (0..TURNS_MAX).take_while(|turn| !is_clean(*turn)) {
