@@ -8,10 +8,12 @@
 
 use std::path::PathBuf;
 
-use bitacora_state::command::txn::{Condition, Field, KeyRange, Operand, Relation, Txn, TxnOp};
+use bitacora_state::command::txn::{
+    Condition, Field, KeyRange, Operand, Relation, Txn, TxnKind, TxnOp,
+};
 use bitacora_state::command::{
-    Command, DecodeError, Expiry, Format, NewToken, Operation, Precondition, Principal, Proposal,
-    TokenChange, TokenExpiry, UnsupportedFormat, decode_proposal, encode_proposal,
+    Command, DecodeError, Expiry, Format, NewToken, Precondition, Principal, Proposal, TokenChange,
+    TokenExpiry, UnsupportedFormat, decode_proposal, encode_proposal,
 };
 use bitacora_state::{State, snapshot};
 use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Rights, Term, TokenId, Value};
@@ -68,13 +70,24 @@ fn golden_proposals() -> Vec<(&'static str, Proposal)> {
 }
 
 fn golden_batches() -> Vec<(&'static str, Proposal)> {
-    let some = Some(value(b"valor"));
-    let at = Precondition::ModifiedAt(Index::new(42));
-    let operations = vec![
-        Operation { key: key("clave"), value: some, precondition: Precondition::Absent },
-        Operation { key: key("vieja"), value: None, precondition: at },
-    ];
-    vec![("proposal-batch.bin", proposal(Command::batch(operations)))]
+    let equals = |name, field, number| Condition {
+        keys: (&key(name)).into(),
+        relation: Relation::Equal,
+        operand: Operand::Number(field, number),
+    };
+    let batch = Txn {
+        kind: TxnKind::Batch,
+        conditions: vec![
+            equals("clave", Field::Version, 0),
+            equals("vieja", Field::ModifyIndex, 42),
+        ],
+        then: vec![
+            TxnOp::Put { key: key("clave"), value: value(b"valor"), lease: None },
+            TxnOp::Delete { keys: (&key("vieja")).into() },
+        ],
+        ..Txn::default()
+    };
+    vec![("proposal-batch.bin", proposal(Command::Txn(batch)))]
 }
 
 /// Covers all kinds of conditions and operations.
@@ -328,12 +341,6 @@ fn any_command() -> impl Strategy<Value = Command> {
         }),
         (any_key(), any_precondition())
             .prop_map(|(key, precondition)| Command::Delete { key, precondition }),
-        vec((any_key(), option::of(any_value()), any_precondition()), 0..8).prop_map(
-            |operations| {
-                let operation = |(key, value, precondition)| Operation { key, value, precondition };
-                Command::batch(operations.into_iter().map(operation).collect())
-            }
-        ),
     ]
 }
 

@@ -37,7 +37,7 @@ def fill(port, keys, value_size):
         if len(waiting) == BATCHES_IN_FLIGHT:
             expect_success(waiting.pop(0))
         connection = connections[number % BATCHES_IN_FLIGHT]
-        connection.request("POST", "/v1/batch?timeout=60s", body, {"Prefer": "return=minimal"})
+        connection.request("POST", "/v1/txn?timeout=60s", body, {"Prefer": "return=minimal"})
         waiting.append(connection)
     for connection in waiting:
         expect_success(connection)
@@ -46,10 +46,11 @@ def fill(port, keys, value_size):
 
 
 def batches(keys, value_size):
-    line = b'{"key":"bench-%08d","value":"' + b"x" * value_size + b'"}\n'
-    size = min(OPERATIONS_MAX, BODY_MAX_BYTES // len(line % 0))
+    line = b'{"key":"bench-%08d","value":"' + b"x" * value_size + b'"}'
+    size = min(OPERATIONS_MAX, BODY_MAX_BYTES // (len(line % 0) + 1))
     for first in range(0, keys, size):
-        yield b"".join([line % key for key in range(first, min(first + size, keys))])
+        puts = [line % key for key in range(first, min(first + size, keys))]
+        yield b'{"then":[%s]}' % b",".join(puts)
 
 
 def grant_leases(port, count, first_s, last_s):

@@ -64,7 +64,7 @@ fn forwarded_writes(body: &Bytes) {
         assert_eq!(messages::decode(messages::encode(&writes)), Some(writes), "U1");
     }
     for result in messages::decode::<WriteResult>(body.clone()).unwrap_or_default() {
-        drop((result.clone().into_group(2), result.into_receipt(None)));
+        drop(result.into_receipt(None));
     }
 }
 

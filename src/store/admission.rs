@@ -8,20 +8,18 @@ use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bitacora_admission::{Class, WORK_UNITS_MAX, WorkPermit};
+use bitacora_admission::{WORK_UNITS_MAX, WorkPermit};
 use bitacora_state::command::{Command, Principal};
 use bitacora_state::{BYTES_PER_COST_UNIT, Owner, StateView};
 use bitacora_tasks::OnError;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Route, Store, StoreError, WriteOptions};
+use super::{Store, StoreError, WriteOptions};
 
 /// Maximum entries that may wait for this node's disk or those of a majority; above it, writes are
 /// refused. Half of what the log's queue holds.
 const DISK_BACKLOG_MAX: u64 = 8192;
 const DISKS_BEHIND: &str = "its disk, or those of a majority, cannot keep up";
-/// Pause before a stream checks again whether the disk is still behind.
-const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum time for which an abandoned write counts (AM1).
 const ABANDONED_MAX: Duration = Duration::from_mins(1);
 
@@ -68,43 +66,31 @@ impl Store {
         usize::try_from(cost * BYTES_PER_COST_UNIT).unwrap_or_default()
     }
 
-    /// Waits until the tenant may propose these commands, at most half of the time until
+    /// Waits until the tenant may propose this command, at most half of the time until
     /// `deadline`: a write that begins at the last moment would only end with an unknown outcome.
     pub(super) async fn admit(
         &self,
-        commands: &[Command],
+        command: &Command,
         WriteOptions { budget, principal, deadline, .. }: &WriteOptions,
     ) -> Result<InFlight<'_>, StoreError> {
         let now = Instant::now();
         let deadline = now + deadline.saturating_duration_since(now) / 2;
-        let sum = |state: &StateView| {
-            commands.iter().map(|it| write_cost(state, principal.as_ref(), it)).sum::<u64>()
-        };
-        let mut cost = self.inner.consensus.raft.with_state(sum);
+        let estimate = |state: &StateView| write_cost(state, principal.as_ref(), command);
+        let mut cost = self.inner.consensus.raft.with_state(estimate);
         let permit = loop {
             let permit = budget.acquire_work(cost, deadline).await?;
             // The writes before it may have filled its ranges.
-            let current = self.inner.consensus.raft.with_state(sum);
+            let current = self.inner.consensus.raft.with_state(estimate);
             if current <= cost.saturating_mul(2) {
                 break permit;
             }
             cost = current;
         };
         // The results of the writes before it may have taken the tenant's memory.
-        if commands.iter().any(may_return_values) {
+        if may_return_values(command) {
             drop(budget.acquire(1)?);
         }
-        // Streams wait earlier than other requests are refused, so that they do not block these.
-        while budget.class() == Class::LongLived && self.is_disk_behind(2) {
-            if !matches!(self.try_route(), Some(Route::Local)) {
-                return Err(StoreError::NotLeader);
-            }
-            if Instant::now() + BACKLOG_POLL_INTERVAL >= deadline {
-                return Err(StoreError::Overloaded { what: DISKS_BEHIND });
-            }
-            tokio::time::sleep(BACKLOG_POLL_INTERVAL).await;
-        }
-        if self.is_disk_behind(1) {
+        if self.is_disk_behind() {
             return Err(StoreError::Overloaded { what: DISKS_BEHIND });
         }
         if self.inner.refuses_writes.load(Ordering::Relaxed) {
@@ -118,12 +104,10 @@ impl Store {
         self.inner.refuses_writes.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the entries or bytes that wait for disks have reached their limit; with a divisor of
-    /// 2, half of it.
-    fn is_disk_behind(&self, divisor: u64) -> bool {
+    /// Whether the entries or bytes that wait for disks have reached their limit.
+    fn is_disk_behind(&self) -> bool {
         let backlog = self.inner.consensus.raft.disk_backlog();
-        backlog.entries.saturating_mul(divisor) >= DISK_BACKLOG_MAX
-            || backlog.bytes.saturating_mul(divisor) >= self.inner.backlog_max_bytes
+        backlog.entries >= DISK_BACKLOG_MAX || backlog.bytes >= self.inner.backlog_max_bytes
     }
 
     /// Waits until all that was proposed so far is applied.

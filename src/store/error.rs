@@ -242,14 +242,11 @@ pub enum StoreError {
     )]
     Stale { age: Duration },
     #[error(
-        "the precondition{} does not hold: {}. Nothing was written; read the key before you \
+        "the precondition does not hold: {}. Nothing was written; read the key before you \
          try again",
-        .operation.map_or_else(String::new, |position| format!(" of operation {position}")),
         describe_last_change(.actual.as_ref())
     )]
     PreconditionFailed {
-        /// Which operation of a batch, from 1.
-        operation: Option<u32>,
         /// The index of the last change; `None` if the key does not exist.
         actual: Option<Index>,
     },

@@ -89,12 +89,10 @@ impl From<Ack> for VoterAck {
 }
 
 /// The error for a command that changed nothing.
-pub fn rejection_error(outcome: &Outcome, is_batch: bool) -> Option<StoreError> {
+pub fn rejection_error(outcome: &Outcome) -> Option<StoreError> {
     match outcome {
-        Outcome::Rejected { operation, actual } => {
-            // Clients count operations from 1.
-            let operation = is_batch.then(|| operation.saturating_add(1));
-            Some(StoreError::PreconditionFailed { operation, actual: *actual })
+        Outcome::Rejected { actual, .. } => {
+            Some(StoreError::PreconditionFailed { actual: *actual })
         }
         Outcome::TxnFailed(reason) => Some(StoreError::TxnFailed(reason.clone())),
         Outcome::WriteIdConflict => Some(StoreError::WriteIdConflict),
@@ -132,12 +130,11 @@ impl Store {
         let (wanted, deadline) = (self.required_acks(options.acks)?, options.deadline);
         self.check_rights(options.principal.as_ref(), command)?;
         self.require_format(command.format(), deadline).await?;
-        let admitted = self.admit(std::slice::from_ref(command), options).await?;
+        let admitted = self.admit(command, options).await?;
         if let Err(full) = self.check_capacity(options.principal.as_ref(), command) {
             admitted.finish();
             return Err(full);
         }
-        let is_batch = matches!(command.without_write_id(), Command::Txn(_));
         let cancels = matches!(command, Command::Cancel { .. });
         let proposal = self.build_proposal(options.principal.clone(), command.clone());
         // The write is in flight until enough voters have it, so a leadership transfer waits for
@@ -166,7 +163,7 @@ impl Store {
         let applied_at = committed.phases.applied_at;
         // The response to a cancellation says what became of the write.
         let is_cancel_result = cancels && !matches!(committed.outcome, Outcome::Denied(_));
-        if !is_cancel_result && let Some(rejected) = rejection_error(&committed.outcome, is_batch) {
+        if !is_cancel_result && let Some(rejected) = rejection_error(&committed.outcome) {
             self.annotate_span(&committed);
             self.observe_respond(applied_at);
             return Err(rejected);
@@ -187,44 +184,6 @@ impl Store {
             return Ok(receipt);
         }
         Err(StoreError::AcksMissing { receipt: Box::new(receipt) })
-    }
-
-    /// Proposes commands in order, each as its own entry, and waits until a majority has them on
-    /// disk and they are applied, at most until `deadline`. Call this only if [`Store::route`] has
-    /// returned [`super::Route::Local`].
-    ///
-    /// # Errors
-    /// An error of the whole call means that nothing happened. The error of a single command
-    /// means the same as in [`Store::write`].
-    pub async fn write_each(
-        &self,
-        commands: &[Command],
-        options: &WriteOptions,
-    ) -> Result<Vec<Result<Position, StoreError>>, StoreError> {
-        let (principal, deadline) = (&options.principal, options.deadline);
-        // If space is low, only deletes are accepted. A single put then refuses the whole group:
-        // a client that moves keys must not lose them.
-        commands.iter().try_for_each(|command| self.check_capacity(principal.as_ref(), command))?;
-        let format = commands.iter().map(Command::format).max().unwrap_or_default();
-        self.require_format(format, deadline).await?;
-        let admitted = self.admit(commands, options).await?;
-        let (wall_unix_ms, origin) = (self.inner.os.clock.wall_unix_ms(), &self.inner.me);
-        let stamp = |command| Proposal {
-            wall_unix_ms,
-            origin: origin.clone(),
-            principal: principal.clone(),
-            command,
-        };
-        let proposals = commands.iter().cloned().map(stamp);
-        let decided = self.inner.consensus.propose_all(proposals, deadline).await;
-        if decided.as_ref().map_or(true, |decided| decided.iter().all(Result::is_ok)) {
-            admitted.finish();
-        }
-        let response = |decided| match decided {
-            Ok((position, outcome)) => rejection_error(&outcome, false).map_or(Ok(position), Err),
-            Err(error) => Err(StoreError::from(error)),
-        };
-        Ok(decided?.into_iter().map(response).collect())
     }
 
     /// A command of this node, with the token of the client that has requested it.

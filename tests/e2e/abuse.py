@@ -75,8 +75,6 @@ BODIES = {
     "POST /escribir": '{"evil/a":1}',
     "POST /replicar": '{"evil/a":1}',
     "POST /replicate": '{"evil/a":1}',
-    "POST /v1/batch": '[{"key":"evil/a","value":"v"}]',
-    "POST /v1/stream": '{"key":"evil/a","value":"v"}\n',
     "POST /v1/txn": json.dumps({"then": FAILING_DELETE}),
     "POST /v1/leases": '{"ttl":"1s"}',
 }

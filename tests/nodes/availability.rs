@@ -672,9 +672,11 @@ fn a_leader_rebuilds_a_corrupt_snapshot_for_a_new_node() {
     let marked = marked.field("index").as_u64().unwrap();
     // A snapshot covers the marked entry. The next one is then far away, and the log begins after
     // this one.
-    let more = r#"{"key":"more","value":"so that there is a snapshot"}"#;
-    let more = vec![more; 110].join("\n");
-    cluster.nodes[leader].send(&post("/v1/stream", more)).expect_status(200);
+    for _ in 0..110 {
+        cluster.nodes[leader]
+            .send(&put("/v1/kv/more", "so that there is a snapshot"))
+            .expect_status(200);
+    }
     eventually("the log is trimmed behind a snapshot", WAIT_TIMEOUT, || {
         let at = |name| cluster.nodes[leader].metric(name, "") as u64;
         let snapshot = at("bitacora_raft_snapshot_index");

@@ -320,8 +320,6 @@ fn a_compressed_body_is_refused_on_every_route_that_reads_one() {
         post("/v1/kv/k?op=add", "1"),
         post("/write", r#"{"k":"v"}"#),
         post("/replicate", r#"{"k":"v"}"#),
-        post("/v1/batch", r#"{"key":"k","value":"v"}"#),
-        post("/v1/stream", r#"{"key":"k","value":"v"}"#),
         post("/v1/txn", r#"{"then":[{"key":"k","value":"v"}]}"#),
         post("/v1/cluster/transfer", "{}"),
         post("/v1/faults", "{}"),
@@ -427,7 +425,6 @@ fn invalid_header_values_are_refused() {
 fn an_idempotency_key_is_refused_where_it_would_not_make_a_retry_safe() {
     let shows = "GET /v1/cluster/members shows";
     let cases = [
-        (post("/v1/stream", r#"{"key":"k","value":"v"}"#), "not possible for a stream"),
         (post("/v1/locks/deploy", "ana"), "possible only with lease="),
         (post("/v1/cluster/members", r#"{"url":"http://127.0.0.1:1"}"#), shows),
         (delete("/v1/cluster/members/node9"), shows),
@@ -483,13 +480,9 @@ fn a_bad_request_neither_queues_for_a_lock_nor_cancels_a_write() {
 }
 
 #[test]
-fn if_match_has_the_same_syntax_in_json_and_in_the_header() {
-    let spellings: [fn(u64) -> Json; 4] = [
-        |index| json!(index),
-        |index| json!(index.to_string()),
-        |index| json!(format!("\"{index}\"")),
-        |_| json!("*"),
-    ];
+fn if_match_takes_an_index_with_or_without_quotes() {
+    let spellings: [fn(u64) -> String; 3] =
+        [|index| index.to_string(), |index| format!("\"{index}\""), |_| "*".to_owned()];
     for node in &shared().cluster.nodes {
         let write = |request: Request| {
             let response = node.send(&request).expect_status(200);
@@ -497,13 +490,7 @@ fn if_match_has_the_same_syntax_in_json_and_in_the_header() {
         };
         let mut index = write(put("/v1/kv/k", "v"));
         for spelled in spellings {
-            for route in ["/v1/batch", "/v1/stream"] {
-                let operation = json!({"key": "k", "value": "v", "if_match": spelled(index)});
-                index = write(post(route, operation.to_string()));
-            }
-            let condition = spelled(index);
-            let header = condition.as_str().map_or_else(|| condition.to_string(), str::to_owned);
-            index = write(put("/v1/kv/k", "v").header("If-Match", header));
+            index = write(put("/v1/kv/k", "v").header("If-Match", spelled(index)));
         }
     }
 }

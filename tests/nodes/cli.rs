@@ -285,12 +285,10 @@ fn bench_measures_a_cluster_and_reports_as_json() {
     let dir = tempfile::tempdir().unwrap();
     let ports = Ports::reserve();
     let up = UpCluster::start(dir.path(), ports.at(0));
-    let saved = dir.path().join("saved.json");
     let short =
         ["bench", "--duration", "1s", "--warmup", "100ms", "--clients", "8", "--keys", "50"];
-    for op in ["put", "get", "write", "mixed"] {
+    for op in ["put", "get", "write", "txn", "mixed"] {
         let text = up.run_ok(&[&short[..], &["--op", op, "--output=json"]].concat());
-        std::fs::write(&saved, &text).unwrap();
         let report: Json = serde_json::from_str(&text).unwrap();
         let [ops, rate, measured_s] =
             ["ops", "ops_per_second", "measured_s"].map(|field| report[field].as_f64().unwrap());
@@ -302,14 +300,8 @@ fn bench_measures_a_cluster_and_reports_as_json() {
             assert!(report["cpu"]["nodes_s"][node].as_f64() > Some(0.0), "{report}");
         }
     }
-    let saved = saved.to_str().unwrap();
-    let text =
-        up.run_ok(&[&short[..], &["--op", "mixed", "--rate", "100", "--compare", saved]].concat());
-    for expected_text in
-        ["100 requests/s were due", "NEW/OLD", "put p99.9 ms", "rate not set, now 100"]
-    {
-        assert!(text.contains(expected_text), "{expected_text} is not in: {text}");
-    }
+    let text = up.run_ok(&[&short[..], &["--op", "mixed", "--rate", "100"]].concat());
+    assert!(text.contains("100 requests/s were due"), "{text}");
     up.stop();
 }
 

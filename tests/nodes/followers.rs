@@ -130,3 +130,31 @@ fn a_learner_that_lacks_a_few_large_entries_is_not_promoted_and_shows_its_progre
         (leader.send(&post("/v1/cluster/members/node4/promote", "")).status == 200).then_some(())
     });
 }
+
+#[test]
+fn a_hung_leader_leaves_only_a_few_writes_with_unknown_outcomes() {
+    const WRITES: usize = 16;
+    // A client has 16 MiB of requests in flight.
+    const AT_THE_LEADER: usize = 11;
+    let mut cluster = Cluster::start_with_fast_elections();
+    // One follower becomes the leader, the other forwards to it.
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    cluster.nodes[leader].pause();
+    let write = &put("/v1/kv/k?timeout=20s", vec![b'x'; 1_500_000]).timeout(WAIT_TIMEOUT);
+    std::thread::scope(|scope| {
+        let nodes = followers.iter().map(|at| &cluster.nodes[*at]);
+        let clients: Vec<_> = nodes
+            .map(|node| [(); WRITES].map(|()| scope.spawn(move || node.send(write))))
+            .collect();
+        for clients in clients {
+            let responses = clients.into_iter().map(|it| it.join().unwrap());
+            let failed: Vec<_> =
+                responses.filter(|it| it.status != 200).map(|it| it.outcome()).collect();
+            assert!(
+                failed.len() <= AT_THE_LEADER && failed.iter().all(|it| it == "unknown"),
+                "{failed:?}"
+            );
+        }
+    });
+    cluster.nodes[leader].resume();
+}

@@ -35,9 +35,8 @@ fn a_value_comes_back_with_the_content_type_that_it_was_stored_with() {
     }
     let items = cluster.nodes[0].send(&get("/v1/kv?prefix=page")).expect_status(200).field("items");
     assert_eq!(items[0]["content_type"], "text/html; charset=utf-8");
-    // A listed item is valid input for a batch.
-    let line = items[0].to_string().replace("\"page\"", "\"copy\"");
-    cluster.nodes[1].send(&post("/v1/batch", line)).expect_status(200);
+    let copy = json!({"key": "copy", "value": "x", "content_type": items[0]["content_type"]});
+    cluster.nodes[1].send(&post("/v1/txn", json!({"then": [copy]}).to_string())).expect_status(200);
     let copy = cluster.nodes[2].send(&get("/v1/kv/copy")).expect_status(200);
     assert_eq!(copy.header("content-type"), Some("text/html; charset=utf-8"));
 }

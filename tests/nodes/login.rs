@@ -130,7 +130,7 @@ fn commands_on_the_node_host_use_its_secret_with_and_without_tls() {
     let local_user = User::new(&[("BITACORA_CLUSTER_SECRET_FILE", secret.to_str().unwrap())]);
     for urls in [&plain, &nodes] {
         local_user.run_ok(&format!("{bench} {urls}"));
-        local_user.run_ok(&format!("{bench} {urls} --op stream"));
+        local_user.run_ok(&format!("{bench} {urls} --op txn"));
     }
     local_user.run_ok(&format!("cluster transfer --if-leader --url {nodes}"));
 }

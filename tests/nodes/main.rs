@@ -62,7 +62,6 @@ mod rust_client;
 mod secrets;
 mod security;
 mod slow_disk;
-mod streams;
 #[path = "../support/mod.rs"]
 mod support;
 mod systemd;

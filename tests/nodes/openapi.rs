@@ -91,9 +91,8 @@ fn no_write_whose_response_is_lost_lacks_an_outcome_or_denies_its_entry() {
         (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.followers()[0]]);
     let document = leader.send(&get("/openapi.json")).json();
     let writes = operations(&document).into_iter().filter(|it| {
-        // The legacy API has no outcomes, and a stream has one for each line.
-        it.method != "GET"
-            && !["/v1/faults", "/escribir", "/replicar", "/v1/stream"].contains(&&*it.path)
+        // The legacy API has no outcomes.
+        it.method != "GET" && !["/v1/faults", "/escribir", "/replicar"].contains(&&*it.path)
     });
     let mut requests: Vec<_> = writes
         .filter(|it| !it.path.starts_with("/v3/"))

@@ -51,12 +51,10 @@ const ALLOWED_TOKENS: [(&str, &[&str]); 8] = [
             "POST /escribir",
             "POST /replicar",
             "POST /replicate",
-            "POST /v1/batch",
         ],
     ),
     ("both", &["POST /v1/kv/{key}", "POST /v1/txn", "POST /v1/locks/{key}"]),
-    // Leases and ids belong to no key. The token must be able to write any. Each line of a
-    // stream is allowed or refused by itself.
+    // Leases and ids belong to no key. The token must be able to write any.
     (
         "other writer both",
         &[
@@ -64,7 +62,6 @@ const ALLOWED_TOKENS: [(&str, &[&str]); 8] = [
             "DELETE /v1/leases/{lease}",
             "POST /v1/leases/{lease}/keepalive",
             "POST /v1/writes/{id}/cancel",
-            "POST /v1/stream",
         ],
     ),
     ("all", &["GET /v1/log", "GET /v1/leases"]),
@@ -251,8 +248,7 @@ fn a_refusal_does_not_reveal_whether_a_key_exists() {
             (&other, get(format!("/v1/history/{key}"))),
             (&other, put(&path, "2")),
             (&other, delete(&path)),
-            (&other, post("/v1/batch", json!([line]).to_string())),
-            (&other, post("/v1/stream", line.to_string())),
+            (&other, post("/v1/txn", json!({"then": [line]}).to_string())),
             (&writer, get(&path)),
             (&writer, put(&path, "2").header("If-None-Match", "*")),
             (&writer, delete(&path).header("If-Match", "*")),
@@ -263,11 +259,10 @@ fn a_refusal_does_not_reveal_whether_a_key_exists() {
     for node in &cluster.nodes {
         let refused = |key: &str| {
             requests(key).map(|(token, request)| {
-                let is_stream = request.target == "/v1/stream";
                 let response = node.send(&request.token(token));
-                assert_eq!(response.status, if is_stream { 200 } else { 403 }, "{response}");
-                let (response, code) = (response.json(), if is_stream { "error" } else { "code" });
-                assert_eq!(response[code], "not_allowed", "{response}");
+                assert_eq!(response.status, 403, "{response}");
+                let response = response.json();
+                assert_eq!(response["code"], "not_allowed", "{response}");
                 response["detail"].as_str().unwrap().replace(key, "KEY")
             })
         };

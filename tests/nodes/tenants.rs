@@ -122,7 +122,7 @@ fn a_tenant_that_holds_all_memory_is_named_and_blocks_nobody() {
     let (cluster, app, evil) = start(&LEAST_MEMORY);
     let node = &cluster.nodes[0];
     node.send(&put("/v1/kv/evil/a", vec![1; 500_000]).token(&evil)).expect_status(200);
-    let attacks = [("GET", "/v1/kv?prefix=evil/"), ("POST", "/v1/stream")];
+    let attacks = [("GET", "/v1/kv?prefix=evil/"), ("GET", "/v1/watch?prefix=evil/")];
     let _held = attacks.map(|(method, path)| open_streams(node, 2000, method, path, &evil));
     wait_until_shed(node, "token:evil");
     node.send(&put("/v1/kv/app/a", vec![1; 500_000]).token(&app)).expect_status(200);
@@ -150,11 +150,13 @@ fn waits_and_streams_end_with_their_token() {
         connection
     };
     let mut poll = open("GET /v1/kv/evil/a?wait=60s HTTP/1.1");
-    let mut stream = open("POST /v1/stream HTTP/1.1\r\nTransfer-Encoding: chunked");
+    let mut stream = open("GET /v1/watch?prefix=evil/ HTTP/1.1");
     assert_eq!(stream.read_head().unwrap().status, 200);
     node.send(&delete("/v1/tokens/evil")).expect_status(200);
     assert_eq!(poll.read_head().unwrap().status, 401);
-    let last = String::from_utf8(stream.read_chunk().unwrap().unwrap()).unwrap();
+    let last =
+        String::from_utf8(std::iter::from_fn(|| stream.read_chunk().unwrap()).last().unwrap())
+            .unwrap();
     assert!(last.contains("token_needed"), "{last}");
 }
 

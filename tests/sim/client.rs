@@ -197,7 +197,6 @@ impl ClientContext {
         for _ in 0..2 {
             let forward = client % 2 == 1;
             let request = match client % 6 {
-                0..=1 => self.bulk_request(action, forward),
                 2..=3 => self.txn_request(action, forward),
                 4 => Some(etcd::request(action, self.plan.request_timeout.as_millis())),
                 _ => None,
@@ -217,41 +216,6 @@ impl ClientContext {
     fn find_node(&self, location: &str) -> Option<usize> {
         let is_match = |url: &NodeUrl| location.starts_with(&format!("{url}/"));
         self.plan.urls().iter().position(is_match)
-    }
-
-    /// The same change, for the routes that take many changes. `None` for a read.
-    fn bulk_request(&self, action: &Action, forward: bool) -> Option<Request<Bytes>> {
-        let operation = |key: &String, value: Option<&String>, condition: Condition| {
-            let mut operation = json!({"key": key});
-            match value {
-                Some(value) => operation["value"] = value.clone().into(),
-                None => operation["op"] = "delete".into(),
-            }
-            match condition {
-                Condition::None => {}
-                Condition::Absent => operation["if_none_match"] = "*".into(),
-                Condition::Present => operation["if_match"] = "*".into(),
-                Condition::ModifiedAt(index) => operation["if_match"] = index.into(),
-            }
-            operation
-        };
-        let (route, body) = match action {
-            Action::Change(Change::Put { key, value, condition }) => {
-                ("stream", operation(key, Some(value), *condition))
-            }
-            Action::Change(Change::Delete { key, condition }) => {
-                ("stream", operation(key, None, *condition))
-            }
-            Action::Change(Change::Write { pairs }) => {
-                let puts =
-                    pairs.iter().map(|(key, value)| operation(key, Some(value), Condition::None));
-                ("batch", puts.collect())
-            }
-            Action::Get { .. } => return None,
-        };
-        let timeout = self.plan.request_timeout.as_millis();
-        let path = format!("/v1/{route}?timeout={timeout}ms&forward={forward}");
-        Some(Request::post(path).body(body.to_string().into()).unwrap())
     }
 
     /// The same change as a transaction. `None` for a read.
@@ -331,14 +295,7 @@ impl ClientContext {
             return self.parse_get_outcome(self.last_read(key), response);
         }
         let json: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-        // A stream reports errors in its lines, other routes by their HTTP status.
-        let status = match json["error"].as_str() {
-            None => response.status,
-            Some("precondition_failed") => 412,
-            Some("disk_full" | "state_full") => 507,
-            Some(_) => 503,
-        };
-        let code = json["error"].as_str().or_else(|| json["code"].as_str());
+        let (status, code) = (response.status, json["code"].as_str());
         let is_delete = matches!(action, Action::Change(Change::Delete { .. }));
         let first = &json["results"][0];
         match (status, json["outcome"].as_str()) {

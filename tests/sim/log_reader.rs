@@ -221,12 +221,6 @@ fn parse_entry(line: &Value) -> Entry {
             let pairs = pairs.map(|pair| (text(pair, "key"), text(pair, "value")));
             Some(Change::Write { pairs: pairs.collect() })
         }
-        // The clients send no batch with a condition.
-        "batch" => {
-            let operations = line["operations"].as_array().unwrap().iter();
-            let pairs = operations.map(|one| (text(one, "key"), text(one, "value")));
-            Some(Change::Write { pairs: pairs.collect() })
-        }
         // The writes of `lock_client`, and lease expiry.
         "txn" if line["then"][0]["op"] == "grant" => None,
         "txn" if text(&line["then"][0], "key").starts_with("lock-") => None,

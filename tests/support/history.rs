@@ -138,7 +138,6 @@ pub fn parse_entry(line: &Json) -> Entry {
             let pairs = line["pairs"].as_array().unwrap().iter().map(pair).collect();
             Some(Change::Write { pairs })
         }
-        "batch" => panic!("no client of a judged history sends batches: {line}"),
         _ => None,
     };
     let number = |name: &str| line[name].as_u64().unwrap();

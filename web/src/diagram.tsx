@@ -59,7 +59,7 @@ function useKeys(index?: number) {
             // Fails until this node has applied the entry.
             const path = `/v1/log?from=${index}&limit=1`;
             const entry = await fetchJson<Entry>({ path }, withTimeout(signal));
-            const ops = entry.pairs ?? entry.operations ?? entry.then ?? [entry];
+            const ops = entry.pairs ?? entry.then ?? [entry];
             const keys = ops.filter((it) => it.key ?? it.key_base64);
             const text = keys[0] && preview(decodeKey(keys[0]), KEY_MAX_CHARS);
             setFound({ index, text: keys.length > 1 ? `${text}, …` : text });

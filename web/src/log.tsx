@@ -56,7 +56,7 @@ function toRow(entry: Entry, isAfterGap: boolean): Row {
     const { index, time_ms: time, term, voters } = entry;
     const kind = [entry.kind, entry.action, entry.name].filter(Boolean).join(' ');
     const single = kind === 'put' || kind === 'delete' ? [entry] : undefined;
-    const plain: Op[] = single ?? entry.pairs ?? entry.operations ?? entry.changes ?? [];
+    const plain: Op[] = single ?? entry.pairs ?? entry.changes ?? [];
     const hasIf = Boolean(entry.if?.length);
     const inBranch = (branch: string, ops: Op[] = []) =>
         ops.map((op): [string, Op] => [branch, op]);

@@ -124,7 +124,6 @@ export interface Entry extends Op {
     action?: string;
     name?: string;
     pairs?: Op[];
-    operations?: Op[];
     if?: Op[];
     then?: Op[];
     else?: Op[];

@@ -145,12 +145,10 @@ test('the log is followed, filtered and read at an index', async ({ page, cluste
     await button(page, 'Follow the log').click();
     await expect(rows.first()).toContainText('colour = blue');
 
-    const flood = Array.from({ length: 500 }, (_, n) =>
-        JSON.stringify({ key: 'n', value: `${n}` }),
-    );
-    await (
-        await fetch(`${follower.url}/v1/stream`, { method: 'POST', body: flood.join('\n') })
-    ).text();
+    const put = async (body: string) =>
+        (await fetch(`${follower.url}/v1/kv/n`, { method: 'PUT', body })).text();
+    await Promise.all(Array.from({ length: 499 }, (_, n) => put(`${n}`)));
+    await put('499');
     await expect(section(page)).toContainText('the page skips some');
     await expect(rows.first()).toContainText('n = 499');
 });

@@ -137,7 +137,7 @@ fn format_entry(entry: &Entry) -> String {
             format!("{} = {value}", escape_and_truncate(entry.key.as_deref().unwrap_or("-"), 60))
         }
         "delete" => escape_and_truncate(entry.key.as_deref().unwrap_or("-"), 60),
-        "write" | "batch" => {
+        "write" => {
             let pairs = entry.pairs.iter().map(|pair| {
                 let key = escape_and_truncate(&pair.key, 40);
                 if pair.value.is_none() && pair.value_base64.is_none() {
@@ -211,10 +211,6 @@ mod tests {
         let write = serde_json::json!({"index": 42, "term": 3, "time_ms": 1000, "node": "node1",
             "kind": "write", "pairs": [{"key": "a", "value": "1"}, {"key": "b", "value": "2"}]});
         assert_eq!(line(write), format!("{base}write      a = 1, b = 2"));
-        let batch = serde_json::json!({"index": 42, "term": 3, "time_ms": 1000, "node": "node1",
-            "kind": "batch", "operations": [{"op": "put", "key": "a", "value": "1"},
-                {"op": "delete", "key": "b", "if_match": 7}]});
-        assert_eq!(line(batch), format!("{base}batch      a = 1, b deleted"));
         let leader = serde_json::json!({"index": 42, "term": 3, "time_ms": 1000, "node": "node1",
             "kind": "leader"});
         assert_eq!(line(leader), format!("{base}leader"));

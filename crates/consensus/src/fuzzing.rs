@@ -14,9 +14,10 @@ use std::path::Path;
 
 use bitacora_os::fake::MemDisk;
 use bitacora_peer::envelope::{NodeIdentity, open, seal};
+use bitacora_state::command::txn::TxnOp;
 use bitacora_state::command::{
-    Command, NewToken, Operation, Precondition, Proposal, TokenChange, TokenExpiry,
-    decode_proposal, encode_proposal,
+    Command, NewToken, Precondition, Proposal, TokenChange, TokenExpiry, decode_proposal,
+    encode_proposal,
 };
 use bitacora_state::{State, snapshot};
 use bitacora_types::{ClusterId, Index, Key, Position, RaftId, Rights, Term, TokenId, Value};
@@ -96,11 +97,13 @@ pub fn fuzz_state_machine(bytes: &[u8]) {
                 Command::Put { key, value, .. } => key.as_bytes().len() + value.as_bytes().len(),
                 Command::Delete { key, .. } => key.as_bytes().len(),
                 Command::Txn(txn) => {
-                    let bytes = |one: Operation| {
-                        one.key.as_bytes().len()
-                            + one.value.as_ref().map_or(0, |value| value.as_bytes().len())
+                    let bytes = |op: &TxnOp| match op {
+                        TxnOp::Put { key, value, .. } => {
+                            key.as_bytes().len() + value.as_bytes().len()
+                        }
+                        _ => 0,
                     };
-                    txn.batch_operations().map(bytes).sum()
+                    txn.then.iter().map(bytes).sum()
                 }
                 Command::Upgrade { .. }
                 | Command::Idempotent { .. }

@@ -56,13 +56,12 @@ use bitacora_peer::{
     BoxFuture, Handler, MESSAGE_MAX_BYTES, Message, Refusal, RefusalReason, Rpc, Transport,
 };
 use bitacora_state::HistoryLimit;
-use bitacora_state::command::{self, Outcome, Proposal};
+use bitacora_state::command::{self, Proposal};
 use bitacora_tasks::Tasks;
 use bitacora_telemetry::{Metrics, TraceContext};
-use bitacora_types::{Position, RaftId, whole_ms};
+use bitacora_types::{RaftId, whole_ms};
 use bytes::Bytes;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 pub use self::context::RemainingLease;
 pub use self::divergence::Divergence;
@@ -198,31 +197,12 @@ impl Consensus {
         proposal: &Proposal,
         trace: Option<TraceContext>,
     ) -> Result<CommittedProposal, ProposeError> {
-        self.trusted(self.raft.propose(self.encode(proposal)?, trace).await?)
-    }
-
-    /// Puts proposals into the log, one after the other with nothing between them, each as an entry
-    /// of its own. Waits until they are applied on this node, at most until `deadline`.
-    ///
-    /// # Errors
-    /// An error of the whole call means the same as in [`Consensus::propose`], and no proposal is
-    /// in the log. After an error of a single proposal, its outcome is unknown.
-    pub async fn propose_all(
-        &self,
-        proposals: impl IntoIterator<Item = Proposal>,
-        deadline: Instant,
-    ) -> Result<Vec<Result<(Position, Outcome), ProposeError>>, ProposeError> {
-        let encoded = proposals.into_iter().map(|proposal| self.encode(&proposal));
-        let results = self.raft.propose_all(encoded.collect::<Result<_, _>>()?, deadline).await?;
-        Ok(results.into_iter().map(|result| self.trusted(result?)).collect())
-    }
-
-    /// On a fenced node, an entry may have had another outcome than in the cluster.
-    fn trusted<T>(&self, outcome: T) -> Result<T, ProposeError> {
+        let committed = self.raft.propose(self.encode(proposal)?, trace).await?;
+        // On a fenced node, an entry may have had another outcome than in the cluster.
         if self.raft.divergence().is_fenced() {
             return Err(ProposeError::Unknown("the leader's state is corrupt".to_owned()));
         }
-        Ok(outcome)
+        Ok(committed)
     }
 
     fn encode(&self, proposal: &Proposal) -> Result<Bytes, ProposeError> {

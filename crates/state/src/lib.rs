@@ -47,7 +47,7 @@ use bitacora_types::{Index, Key, KeyEntry, LeaseId, Position, Term, Value};
 use self::changes::ChangeHistory;
 use self::kv::ChangeSource;
 use self::tokens::Tokens;
-use crate::command::txn::{Txn, TxnKind};
+use crate::command::txn::{Txn, TxnKind, TxnOp};
 use crate::command::{Command, Expiry, Outcome, Precondition, Proposal, command_hash};
 
 /// The state after all entries up to `applied`.
@@ -149,13 +149,13 @@ impl State {
     fn execute(&mut self, source: ChangeSource, command: Command) -> Outcome {
         match command {
             Command::Put { key, value, precondition, expiry } => {
-                match self.check_precondition(0, &key, precondition) {
+                match self.check_precondition(&key, precondition) {
                     Err(rejected) => rejected,
                     Ok(()) => self.put(source, (&key, value), expiry),
                 }
             }
             Command::Delete { key, precondition } => {
-                match self.check_precondition(0, &key, precondition) {
+                match self.check_precondition(&key, precondition) {
                     Err(rejected) => rejected,
                     Ok(()) => Outcome::Deleted { previous: self.current.remove(source, &key) },
                 }
@@ -241,22 +241,27 @@ impl State {
 
     /// Names the first operation of a batch whose precondition does not hold.
     fn rejection(&self, batch: &Txn) -> Outcome {
+        let reject = |(operation, op): (u32, &TxnOp)| {
+            let key = match op {
+                TxnOp::Put { key, .. } => key.clone(),
+                TxnOp::Delete { keys } => Key::new(keys.single_key()?).ok()?,
+                _ => return None,
+            };
+            let conditions = batch.conditions.iter().filter(|it| it.keys.contains(&key));
+            let check = Txn { conditions: conditions.cloned().collect(), ..Txn::default() };
+            let actual = self.current.get(&key).map(|entry| entry.metadata().modify_index);
+            let holds = self.current.dry_run_txn(&check).ok()?.succeeded;
+            (!holds).then_some(Outcome::Rejected { operation, actual })
+        };
         (0..)
-            .zip(batch.batch_operations())
-            .find_map(|(number, it)| {
-                self.check_precondition(number, &it.key, it.precondition).err()
-            })
+            .zip(&batch.then)
+            .find_map(reject)
             .unwrap_or(Outcome::Rejected { operation: 0, actual: None })
     }
 
     /// Checks the precondition of an operation. Most writes have none, and then the key is not
     /// looked up.
-    fn check_precondition(
-        &self,
-        operation: u32,
-        key: &Key,
-        precondition: Precondition,
-    ) -> Result<(), Outcome> {
+    fn check_precondition(&self, key: &Key, precondition: Precondition) -> Result<(), Outcome> {
         let actual = || self.current.get(key).map(|entry| entry.metadata().modify_index);
         let holds = match precondition {
             Precondition::None => true,
@@ -264,7 +269,7 @@ impl State {
             Precondition::Present => actual().is_some(),
             Precondition::ModifiedAt(index) => actual() == Some(index),
         };
-        if holds { Ok(()) } else { Err(Outcome::Rejected { operation, actual: actual() }) }
+        if holds { Ok(()) } else { Err(Outcome::Rejected { operation: 0, actual: actual() }) }
     }
 }
 

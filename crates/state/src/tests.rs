@@ -9,7 +9,7 @@ use bitacora_types::{
     Index, KeyEntry, KeyMetadata, LeaseId, Prefix, Right, Rights, Term, TokenId, TokenName, WriteId,
 };
 use bytes::Bytes;
-use proptest::collection::{btree_map, vec};
+use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::{Index as Any, select};
@@ -19,8 +19,8 @@ use crate::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, TxnError, TxnOp, TxnOpResult, TxnResult,
 };
 use crate::command::{
-    Denied, Format, NewToken, Operation, Principal, TokenChange, TokenExpiry, TokenOutcome,
-    UnsupportedFormat, decode_proposal, encode_proposal,
+    Denied, Format, NewToken, Principal, TokenChange, TokenExpiry, TokenOutcome, UnsupportedFormat,
+    decode_proposal, encode_proposal,
 };
 
 fn key(text: &str) -> Key {
@@ -124,46 +124,26 @@ fn a_failed_precondition_changes_nothing_and_names_the_last_change() {
 }
 
 #[test]
-fn a_batch_is_atomic() {
-    let one = |name: &str, text: Option<&str>, precondition| Operation {
-        key: key(name),
-        value: text.map(value),
-        precondition,
+fn a_batch_of_an_old_log_has_its_old_outcome() {
+    let set = |name| TxnOp::Put { key: key(name), value: value("1"), lease: None };
+    let absent = |name| Condition {
+        keys: (&key(name)).into(),
+        relation: Relation::Equal,
+        operand: Operand::Number(Field::Version, 0),
     };
-    let batch = |operations| Some(proposal(Command::batch(operations)));
-    let (state, outcomes) = run(&[
-        None,
-        batch(vec![
-            one("a", Some("1"), Precondition::Absent),
-            one("b", Some("2"), Precondition::None),
-        ]),
-        batch(vec![
-            one("a", None, Precondition::ModifiedAt(Index::new(1))),
-            one("b", Some("3"), Precondition::Absent),
-        ]),
-        batch(vec![
-            one("b", Some("3"), Precondition::Present),
-            one("a", None, Precondition::ModifiedAt(Index::new(1))),
-        ]),
-        batch(vec![one("missing", Some("1"), Precondition::ModifiedAt(Index::new(0)))]),
-    ]);
-    let actual = Some(Index::new(1));
-    let rejected = Outcome::Rejected { operation: 1, actual };
-    let done = Outcome::Applied;
-    assert_eq!(
-        outcomes,
-        [
-            Outcome::Noop,
-            done.clone(),
-            rejected,
-            done,
-            Outcome::Rejected { operation: 0, actual: None }
-        ]
-    );
-    assert!(state.current().get(&key("a")).is_none());
-    let b = state.current().get(&key("b")).unwrap();
-    assert_eq!((b.value(), b.metadata().version), (&value("3"), 2));
-    assert_eq!(b.metadata().modify_index, Index::new(3));
+    let batch = |names: [_; 2]| {
+        let (conditions, then) = (names.map(absent).into(), names.map(set).into());
+        Some(proposal(Command::Txn(Txn {
+            kind: TxnKind::Batch,
+            conditions,
+            then,
+            ..Txn::default()
+        })))
+    };
+    let (state, outcomes) = run(&[None, batch(["a", "b"]), batch(["c", "b"])]);
+    let rejected = Outcome::Rejected { operation: 1, actual: Some(Index::new(1)) };
+    assert_eq!(outcomes, [Outcome::Noop, Outcome::Applied, rejected]);
+    assert!(state.current().get(&key("c")).is_none());
 }
 
 #[test]
@@ -650,16 +630,9 @@ fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
             }
         },
         Command::Txn(txn) if txn.kind != TxnKind::General => {
-            let operations: &Vec<_> = &txn.batch_operations().collect();
-            let checked = operations.iter().map(|one| holds(model, &one.key, one.precondition));
-            if let Some((operation, (actual, _))) = (0..).zip(checked).find(|(_, (_, ok))| !ok) {
-                return Outcome::Rejected { operation, actual };
-            }
-            for Operation { key, value, .. } in operations {
-                match value {
-                    Some(value) => model.set(index, key, value, None),
-                    None => drop(model.remove(key)),
-                }
+            for op in &txn.then {
+                let TxnOp::Put { key, value, .. } = op else { unreachable!() };
+                model.set(index, key, value, None);
             }
             Outcome::Applied
         }
@@ -1073,12 +1046,6 @@ fn any_precondition() -> impl Strategy<Value = Precondition> {
     ]
 }
 
-/// Operations on different keys, as the API requires.
-fn batch(operations: BTreeMap<Key, (Option<Value>, Precondition)>) -> Vec<Operation> {
-    let operation = |(key, (value, precondition))| Operation { key, value, precondition };
-    operations.into_iter().map(operation).collect()
-}
-
 fn any_range() -> impl Strategy<Value = KeyRange> {
     prop_oneof![
         any_key().prop_map(|key| KeyRange::from(&key)),
@@ -1153,8 +1120,6 @@ fn any_entry() -> impl Strategy<Value = Option<Proposal>> {
         ),
         (any_key(), any_precondition())
             .prop_map(|(key, precondition)| Command::Delete { key, precondition }),
-        btree_map(any_key(), (option::of(any_value()), any_precondition()), 0..5)
-            .prop_map(|operations| Command::batch(batch(operations))),
         any_txn().prop_map(Command::Txn),
         any_txn().prop_map(Command::Txn),
         Just(Command::Upgrade { format: Format::NEWEST }),

@@ -69,8 +69,6 @@ pub(crate) struct InlineError {
 pub(crate) struct Extensions {
     /// The index of the key's last change, or null if the key does not exist.
     pub actual: Option<Option<u64>>,
-    /// The operation of a batch whose precondition has failed, counted from 1.
-    pub operation: Option<u32>,
     /// The oldest index that the node still has.
     pub first_index: Option<u64>,
     pub receipt: Option<ReceiptJson>,
@@ -279,12 +277,9 @@ impl From<StoreError> for ApiError {
         let mut api = Self::new(error.code(), error.to_string());
         api.0.retry_after = error.retry_after();
         match &error {
-            StoreError::PreconditionFailed { operation, actual } => {
+            StoreError::PreconditionFailed { actual } => {
                 let actual = actual.map(bitacora_types::Index::get);
-                let api = api
-                    .with_extensions(|it| it.actual = Some(actual))
-                    .with_outcome(error.outcome());
-                api.with_extensions(|it| it.operation = *operation)
+                api.with_extensions(|it| it.actual = Some(actual)).with_outcome(error.outcome())
             }
             StoreError::LogTrimmed { first } | StoreError::ChangesForgotten { first } => {
                 api.with_extensions(|it| it.first_index = Some(first.get()))

@@ -400,9 +400,9 @@ pub(crate) fn if_none_match_index(headers: &HeaderMap) -> Option<Index> {
     }
 }
 
-/// The condition that the text of `If-Match`, or of `if_match` in JSON, asks for: `*`, or an
+/// The condition that the text of `If-Match` asks for: `*`, or an
 /// index with or without the quotes of an `ETag`.
-pub(crate) fn parse_if_match(text: &str) -> Option<Precondition> {
+fn parse_if_match(text: &str) -> Option<Precondition> {
     if text == "*" {
         return Some(Precondition::Present);
     }

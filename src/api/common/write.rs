@@ -5,7 +5,6 @@ use bitacora_admission::{Budget, Exhausted, Permit};
 use bitacora_state::command::Command;
 use bitacora_telemetry::TraceContext;
 use bitacora_telemetry::metrics::{WriteOp, WriteResult};
-use bitacora_types::Position;
 use futures_util::TryFutureExt;
 use tokio::time::Instant;
 
@@ -14,12 +13,10 @@ use super::on_drop::OnDrop;
 use super::proposals;
 use super::route::{self, Retry, Routing};
 use crate::api::App;
-use crate::store::{ErrorCode, Event, Receipt, StoreError, WriteOptions, WriteOutcome};
+use crate::store::{ErrorCode, Event, Receipt, WriteOptions, WriteOutcome};
 
 /// Memory of a condition or an operation, in all its copies and without its key and value.
 const ELEMENT_BYTES: usize = 512;
-/// The same for a command of a group.
-const GROUP_COMMAND_BYTES: usize = 256;
 
 /// Performs the command of a client's request, whose body has `bytes` bytes. With `redirect`, only
 /// if this node leads.
@@ -44,37 +41,16 @@ pub(crate) async fn propose(
     options: &WriteOptions,
     routing: &Routing<'_>,
 ) -> Result<Receipt, ApiError> {
-    check_memory(&options.budget, std::slice::from_ref(command))?;
+    // Near the memory limit of the process, only deletes pass.
+    if !command.is_delete() {
+        options.budget.check_process_memory()?;
+    }
     let _permit = charge_elements(&options.budget, command)?;
     let _pending = app.metrics.api.proposals_pending.increment_scoped();
     let results = app.store.expected_result_bytes(options.principal.as_ref(), command);
     let routing = Routing { bytes: routing.bytes.map(|it| it + results), ..*routing };
     let send = |leader| proposals::send(app, leader, command, options);
     route::run_on_leader(app, &routing, || app.store.write(command, options), send).await
-}
-
-/// Like [`propose`] for a group of commands. Each becomes an entry of its own, and has a result of
-/// its own.
-pub(crate) async fn propose_each(
-    app: &App,
-    commands: &[Command],
-    options: &WriteOptions,
-    routing: &Routing<'_>,
-) -> Result<Vec<Result<Position, ApiError>>, ApiError> {
-    check_memory(&options.budget, commands)?;
-    let _permit = options.budget.overdraw(commands.len() * GROUP_COMMAND_BYTES);
-    let _pending = app.metrics.api.proposals_pending.increment_scoped();
-    let convert = |results: Vec<Result<_, StoreError>>| {
-        results.into_iter().map(|result| result.map_err(ApiError::from)).collect()
-    };
-    let write = || app.store.write_each(commands, options).map_ok(convert);
-    let send = |leader| proposals::send_group(app, leader, commands, options);
-    route::run_on_leader(app, routing, write, send).await
-}
-
-/// Near the memory limit of the process, only deletes pass.
-fn check_memory(budget: &Budget, commands: &[Command]) -> Result<(), Exhausted> {
-    if commands.iter().all(Command::is_delete) { Ok(()) } else { budget.check_process_memory() }
 }
 
 /// Charges the conditions and operations of a transaction, which take more memory than their text.
@@ -112,7 +88,7 @@ pub(crate) fn start_outcome_recorder(
     }
 }
 
-pub(crate) fn result_label(error: &ApiError) -> WriteResult {
+fn result_label(error: &ApiError) -> WriteResult {
     use ErrorCode::{
         BadAcks, BadFault, BadJson, BadKey, BadParameter, BadPeerMessage, BadRequest, BodyEncoded,
         BodyTimeout, BodyTooLarge, ChangeInProgress, ChangeRefused, ChangesForgotten, CrossOrigin,

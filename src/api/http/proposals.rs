@@ -23,7 +23,7 @@ use crate::api::common::params::Params;
 use crate::api::common::proposals::messages::{self, Write, WriteResult};
 use crate::api::common::route::Routing;
 use crate::api::common::{body, write};
-use crate::store::{ErrorCode, WriteOptions};
+use crate::store::{ErrorCode, Receipt, WriteOptions};
 
 /// The memory of a write while it waits, without its command.
 const WRITE_BYTES: usize = 4 << 10;
@@ -36,7 +36,7 @@ pub(crate) async fn receive(State(app): State<App>, request: Request) -> Result<
     let (deadline, budget) = (Instant::now() + timeout, request_budget(&head.extensions));
     let body = body::read_up_to(incoming, &head, MESSAGE_MAX_BYTES, deadline).await?;
     let is_complete = |writes: &Vec<Write>| {
-        !writes.is_empty() && writes.iter().all(|write| !write.proposals.is_empty())
+        !writes.is_empty() && writes.iter().all(|write| !write.proposal.is_empty())
     };
     let writes = messages::decode(body.clone()).filter(is_complete).ok_or_else(malformed)?;
     let _permit = budget.acquire(writes.len() * WRITE_BYTES)?;
@@ -57,28 +57,18 @@ async fn propose(
     write: Write,
     trace: Option<TraceContext>,
     (budget, deadline): (&Budget, Instant),
-) -> Result<WriteResult, ApiError> {
-    let mut principal = None;
-    let decode = |bytes: &Bytes| {
-        let Proposal { command, principal: own, .. } = decode_proposal(bytes).ok()?;
-        principal = own;
-        // Only a leader makes these.
-        Some(command).filter(|it| !matches!(it, Command::Upgrade { .. } | Command::Token(_)))
-    };
-    let commands: Option<Vec<_>> = write.proposals.iter().map(decode).collect();
+) -> Result<Receipt, ApiError> {
+    let Proposal { command, principal, .. } =
+        decode_proposal(&write.proposal).map_err(|_| malformed())?;
+    // Only a leader makes these.
+    if matches!(command, Command::Upgrade { .. } | Command::Token(_)) {
+        return Err(malformed());
+    }
     let (acks, durable_on) = (write.acks.map(Into::into), write.durable_on.map(RaftId::new));
     let options =
         WriteOptions { budget: budget.clone(), principal, acks, durable_on, trace, deadline };
     let routing = Routing { is_forwarded: true, ..Routing::new(deadline, budget, 0) };
-    match (commands.as_deref(), write.is_group) {
-        (Some([command]), false) => {
-            Ok(write::propose(app, command, &options, &routing).await?.into())
-        }
-        (Some(commands), true) => {
-            Ok(write::propose_each(app, commands, &options, &routing).await?.into())
-        }
-        _ => Err(malformed()),
-    }
+    write::propose(app, &command, &options, &routing).await
 }
 
 fn malformed() -> ApiError {

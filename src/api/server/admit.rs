@@ -24,8 +24,8 @@ use crate::store::{ErrorCode, WriteOutcome};
 const SMALL_RESPONSE_BYTES: u64 = 4 << 10;
 /// Admitted whatever the memory of the process. An operator needs a backup before deleting keys.
 /// For the others, `common/write.rs` decides when the body shows whether they only delete.
-const MEMORY_EXEMPT_PATHS: [&str; 6] =
-    ["/v1/backup", "/v3/maintenance/snapshot", "/v1/txn", "/v1/batch", "/v3/kv/txn", PROPOSE_PATH];
+const MEMORY_EXEMPT_PATHS: [&str; 5] =
+    ["/v1/backup", "/v3/maintenance/snapshot", "/v1/txn", "/v3/kv/txn", PROPOSE_PATH];
 
 /// The connection of a request. In a simulation there is none.
 #[derive(Clone)]

@@ -24,9 +24,7 @@ use crate::api::common::feed;
 use crate::api::common::names::PROPOSE_PATH;
 use crate::api::common::params::{self, IDEMPOTENCY_KEY, KEY_WRITE_HEADERS, WRITE};
 use crate::api::http::admin::{activity, backup, cluster, doctor, faults, health, members, tokens};
-use crate::api::http::data::{
-    batch, get, history, leases, locks, log, put, txn, watch, write_status, write_stream,
-};
+use crate::api::http::data::{get, history, leases, locks, log, put, txn, watch, write_status};
 use crate::api::http::{legacy, web_ui};
 use crate::api::{App, etcd};
 use crate::store::ErrorCode::{
@@ -198,31 +196,10 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
             JSON_ERRORS,
             &[NotFollower, ValueTooLarge],
         ]),
-    post("/v1/batch", WriteAnyKey, handler!(batch::batch), "Sets and deletes keys, all or none")
-        .with_write_defaults()
-        .required_body(&[(JSON, "Batch"), (NDJSON, "Operation")])
-        .errors(&[
-            LEADER_ERRORS,
-            WRITE_ERRORS,
-            KEY_ERRORS,
-            &[BadJson, PreconditionFailed, ValueTooLarge],
-        ]),
     post("/v1/txn", AnyKey, handler!(txn::txn), "Checks conditions, and runs `then` or `else`")
         .with_write_defaults()
         .required_body(&[(JSON, "Txn")])
         .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, TXN_ERRORS, &[BadJson]]),
-    post(
-        "/v1/stream",
-        WriteAnyKey,
-        handler!(write_stream::stream),
-        "Applies and acknowledges each line separately",
-    )
-    .class(LongLived)
-    .query(write_stream::STREAM_PARAMS)
-    .optional_body(&[(NDJSON, "Operation")])
-    .responses(&[(200, NDJSON, "StreamLine")])
-    .errors(&[&[BadRequest, BadParameter, NotLeader, NoLeader, NoQuorum, NotReady]])
-    .traced(),
     get("/v1/log", ReadAllKeys, handler!(log::log), "The entries of the log in order")
         .class(LongLived)
         .query(log::LOG_PARAMS)

@@ -16,9 +16,7 @@ use crate::api::common::json_schema::{
 };
 use crate::api::etcd;
 use crate::api::http::admin::{activity, cluster, doctor, faults, members, tokens};
-use crate::api::http::data::{
-    get, history, leases, locks, log_entry, watch, write_status, write_stream,
-};
+use crate::api::http::data::{get, history, leases, locks, log_entry, watch, write_status};
 use crate::api::http::legacy;
 
 /// A request has one of these fields.
@@ -59,7 +57,7 @@ pub(super) fn all() -> Map<String, Json> {
 fn responses(generator: &mut SchemaGenerator) -> Json {
     generator.subschema_for::<(Problem, legacy::LegacySuccess, legacy::LegacyError)>();
     generator.subschema_for::<(get::Page, history::History, leases::Leases, locks::LockQueue)>();
-    generator.subschema_for::<(write_status::WriteStatus, write_stream::StreamLine<'_>)>();
+    generator.subschema_for::<write_status::WriteStatus>();
     generator.subschema_for::<(cluster::Root, cluster::Heartbeat, activity::Activities<'_>)>();
     generator.subschema_for::<(tokens::Tokens, tokens::CreatedToken, tokens::RevokedToken)>();
     generator.subschema_for::<(doctor::Diagnosis, faults::FaultList, tokens::RenewedToken)>();
@@ -132,26 +130,6 @@ fn keys() -> Json {
             "type": "object", "minProperties": 1, "propertyNames": ref_to("Key"),
             "description": "Each field becomes a key.", "examples": [{"clave": "valor"}],
         },
-        "Operation": with_keywords(strict_object(json!({
-            "op?": with_keywords(string_enum(&["put", "delete"]), json!({"default": "put"})),
-            "key?": ref_to("Key"), "key_base64?": ref_to("KeyBase64"), "value?": ref_to("Value"),
-            "value_base64?": ref_to("Base64"), "content_type?": ref_to("ContentType"),
-            "if_match?": {"anyOf": [ref_to("Any"), unsigned()]}, "if_none_match?": ref_to("Any"),
-            "create_index?": true, "modify_index?": true, "version?": true,
-        })), json!({
-            "allOf": [one_of(KEY)],
-            "not": {"required": ["if_match", "if_none_match"]},
-            "if": {"properties": {"op": {"const": "delete"}}, "required": ["op"]},
-            "then": {"not": {"anyOf": [
-                {"required": ["value"]}, {"required": ["value_base64"]},
-                {"required": ["content_type"]},
-            ]}},
-            "else": one_of(VALUE),
-        })),
-        "Batch": with_keywords(array_of(ref_to("Operation")), json!({
-            "minItems": 1, "maxItems": 4096, "description": "Each key at most once.",
-            "examples": [[{"key": "a", "value": "1"}]],
-        })),
     })
 }
 

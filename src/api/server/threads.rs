@@ -138,7 +138,7 @@ mod tests {
         for head in ["", "PO", "POST /app", "POST /append HTTP/1.1", "POST /vote HTTP/1.1\r\n"] {
             assert!(may_be_peer_message(head.as_bytes()), "{head}");
         }
-        for head in ["PUT /v1/kv/a", "GET /heartbeat HTTP/1.1", "POST /v1/batch", "POST /write"] {
+        for head in ["PUT /v1/kv/a", "GET /heartbeat HTTP/1.1", "POST /v1/txn", "POST /write"] {
             assert!(!may_be_peer_message(head.as_bytes()), "{head}");
         }
     }

@@ -1,23 +1,17 @@
 //! One HTTP/1.1 connection. The bench uses no pool, because each client must have exactly one.
 
-use std::convert::Infallible;
 use std::io;
 
 use bitacora_security::connect::ByteStream;
 use bytes::Bytes;
-use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
+use hyper::Request;
 use hyper::client::conn::http1::{self, SendRequest};
-use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use tokio::task::JoinSet;
 
-/// More than the largest value, and than the receipt of any batch.
+/// More than the largest value, and than the receipt of any transaction.
 const RESPONSE_MAX_BYTES: usize = 32 << 20;
-
-/// The body of a request.
-pub type Body = UnsyncBoxBody<Bytes, Infallible>;
 
 /// Why there is no response.
 #[derive(Debug, thiserror::Error)]
@@ -49,18 +43,9 @@ pub struct BufferedResponse {
     pub body: Bytes,
 }
 
-impl BufferedResponse {
-    /// Reads the body of a response.
-    pub async fn read(response: Response<Incoming>) -> io::Result<Self> {
-        let status = response.status().as_u16();
-        let body = Limited::new(response.into_body(), RESPONSE_MAX_BYTES).collect().await;
-        Ok(Self { status, body: body.map_err(io::Error::other)?.to_bytes() })
-    }
-}
-
 /// A connection to one node. Dropping it closes the socket.
 pub struct Connection {
-    sender: SendRequest<Body>,
+    sender: SendRequest<Full<Bytes>>,
     _driver: JoinSet<hyper::Result<()>>,
 }
 
@@ -77,20 +62,14 @@ impl Connection {
         self.sender.ready().await.is_ok()
     }
 
-    /// Sends a request. The future returns when the head of the response has arrived.
-    pub fn send(
-        &mut self,
-        request: Request<Body>,
-    ) -> impl Future<Output = hyper::Result<Response<Incoming>>> + use<> {
-        self.sender.send_request(request)
-    }
-
     /// Sends a request and reads the whole response.
     pub async fn round_trip(
         &mut self,
         request: Request<Vec<u8>>,
     ) -> Result<BufferedResponse, ConnectionError> {
-        let response = self.send(request.map(|body| Full::from(body).boxed_unsync())).await?;
-        Ok(BufferedResponse::read(response).await?)
+        let response = self.sender.send_request(request.map(Full::from)).await?;
+        let status = response.status().as_u16();
+        let body = Limited::new(response.into_body(), RESPONSE_MAX_BYTES).collect().await;
+        Ok(BufferedResponse { status, body: body.map_err(io::Error::other)?.to_bytes() })
     }
 }

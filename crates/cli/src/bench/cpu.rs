@@ -8,14 +8,13 @@ use std::collections::BTreeMap;
 use bitacora_client::{Client, Method, Request};
 use bitacora_os::process::cpu_time;
 use futures_util::future::join_all;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 /// The metric with the CPU time of a node, in seconds.
 const CPU_METRIC: &str = "process_cpu_seconds_total ";
 
 /// CPU time in seconds.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct CpuUsage {
     /// For each node that responded.
     pub nodes_s: BTreeMap<String, f64>,

@@ -5,7 +5,6 @@
 //! ([`pacer`]).
 
 pub mod client;
-pub mod compare;
 pub mod connection;
 pub mod counters;
 pub mod cpu;
@@ -14,7 +13,6 @@ pub mod pacer;
 pub mod reconnect;
 pub mod report;
 pub mod router;
-pub mod stream;
 #[cfg(test)]
 mod tests;
 pub mod workload;
@@ -38,10 +36,11 @@ use super::output::{self, OutputFormat};
 use counters::Counters;
 use cpu::CpuUsage;
 pub use options::BenchArgs;
+use options::Op;
 use pacer::Pacer;
 use report::Report;
 use router::NodeRouter;
-use workload::{Op, Workload};
+use workload::Workload;
 
 /// Open files that the process needs in addition to the connections of the clients.
 const RESERVED_FILE_DESCRIPTORS: u64 = 32;
@@ -83,23 +82,12 @@ impl BenchContext {
 
 /// Measures a cluster and prints the report.
 pub async fn bench(args: BenchArgs) -> Result<Exit, CliError> {
-    // First, so that a wrong file name is reported before the run.
-    let old = args.compare.as_deref().map(compare::read_report).transpose()?;
     let report = measure(&args, output::print_stderr).await?;
     if args.output == OutputFormat::Json {
         let json = serde_json::to_string(&report);
         output::print_line(&json.map_err(|error| CliError::Other(format!("no JSON: {error}")))?);
     } else {
         output::print_line(&report.to_text(&args.title()));
-    }
-    if let Some(old) = old {
-        let comparison = compare::format_comparison(&old, &report);
-        // With -o json, stdout contains only the JSON.
-        if args.output == OutputFormat::Json {
-            output::print_stderr(&comparison);
-        } else {
-            output::print_line(&format!("\n{comparison}"));
-        }
     }
     // A slow response may come after the end. It has a latency, but adds no throughput.
     if report.all.latency_ms.is_none() {
@@ -128,11 +116,7 @@ pub async fn measure(args: &BenchArgs, progress: impl Fn(&str)) -> Result<Report
         Arc::new(BenchContext { workload: load, pacer: pace, router: route, random, counters });
     let mut clients = JoinSet::new();
     for number in 0..usize::from(args.clients) {
-        if args.op == Op::Stream {
-            clients.spawn(stream::run_client(Arc::clone(&shared), number));
-        } else {
-            clients.spawn(client::run_client(Arc::clone(&shared), number));
-        }
+        clients.spawn(client::run_client(Arc::clone(&shared), number));
     }
     let (end, cpu) = monitor_clients(&shared, &mut clients, progress).await?;
     let counters = std::mem::take(&mut *shared.counters());

@@ -1,12 +1,10 @@
 //! The options of `bitacora bench`.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use bitacora_types::parse_duration;
 use serde_json::{Value as Json, json};
 
-use super::workload::Op;
 use crate::kv::Consistency;
 use crate::options::parse_acks;
 use crate::output::OutputFormat;
@@ -18,12 +16,7 @@ Examples:
   bitacora bench --rate 5000                     latency at 5,000 puts per second
   bitacora bench --op get --consistency stale    possibly stale reads
   bitacora bench --op mixed --reads 90           nine reads for each write
-  bitacora bench --op batch --batch 16           16 keys in each request
-  bitacora bench --op stream --window 1000       up to 1,000 in-flight lines
-
-To see whether a change is faster, save a run before it and compare a run after it:
-  bitacora bench -o json > before.json
-  bitacora bench --compare before.json
+  bitacora bench --op txn --pairs 16             16 keys in each request
 
 Without --rate, each client waits for a response before it sends its next request
 (closed loop). This shows the maximum throughput. With --rate, requests are sent on
@@ -47,8 +40,7 @@ pub struct BenchArgs {
     /// Number of concurrent clients, each with one connection
     #[arg(long, default_value = "64", value_parser = clap::value_parser!(u16).range(1..))]
     pub clients: u16,
-    /// Total requests per second (lines per second for a stream), sent on schedule even if
-    /// responses are slow
+    /// Total requests per second, sent on schedule even if responses are slow
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub rate: Option<u32>,
     /// Size of each value in bytes
@@ -62,18 +54,10 @@ pub struct BenchArgs {
     #[arg(long, value_name = "PERCENT", default_value = "90",
           value_parser = clap::value_parser!(u8).range(0..=100))]
     pub reads: u8,
-    /// For --op write: number of keys in each request
+    /// For --op write and txn: number of keys in each request
     #[arg(long, value_name = "KEYS", default_value = "1",
           value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub pairs: u32,
-    /// For --op batch: number of operations in each request
-    #[arg(long, value_name = "OPERATIONS", default_value = "16",
-          value_parser = clap::value_parser!(u32).range(1..=1000))]
-    pub batch: u32,
-    /// For --op stream: maximum number of in-flight lines per client
-    #[arg(long, value_name = "LINES", default_value = "64",
-          value_parser = clap::value_parser!(u16).range(1..))]
-    pub window: u16,
     /// Duration of the measurement, e.g. 500ms, 30s or 5m
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub duration: Duration,
@@ -97,18 +81,14 @@ pub struct BenchArgs {
     /// Output format. JSON also has all parameters
     #[arg(short, long, value_enum, default_value = "table")]
     pub output: OutputFormat,
-    /// Compare this run with a report saved from -o json
-    #[arg(long, value_name = "FILE")]
-    pub compare: Option<PathBuf>,
 }
 
 impl BenchArgs {
     /// The number of keys in one request.
     pub const fn keys_per_request(&self) -> u32 {
         match self.op {
-            Op::Write => self.pairs,
-            Op::Batch => self.batch,
-            Op::Put | Op::Get | Op::Mixed | Op::Stream => 1,
+            Op::Write | Op::Txn => self.pairs,
+            Op::Put | Op::Get | Op::Mixed => 1,
         }
     }
 
@@ -120,10 +100,8 @@ impl BenchArgs {
     /// The run in one line.
     pub fn title(&self) -> String {
         let many = match self.op {
-            Op::Write => format!(" of {} keys", self.pairs),
-            Op::Batch => format!(" of {}", self.batch),
+            Op::Write | Op::Txn => format!(" of {} keys", self.pairs),
             Op::Mixed => format!(" ({} % reads)", self.reads),
-            Op::Stream => format!(" (up to {} in-flight lines)", self.window),
             Op::Put | Op::Get => String::new(),
         };
         let (op, clients, size) = (self.op.as_str(), self.clients, self.value_size);
@@ -137,10 +115,38 @@ impl BenchArgs {
             "version": env!("CARGO_PKG_VERSION"), "urls": self.urls, "any_node": self.any_node,
             "op": self.op.as_str(), "clients": self.clients, "rate": self.rate,
             "value_size": self.value_size, "keys": self.keys, "reads": self.reads,
-            "pairs": self.pairs, "batch": self.batch, "window": self.window,
+            "pairs": self.pairs,
             "duration_s": self.duration.as_secs_f64(), "warmup_s": self.warmup.as_secs_f64(),
             "timeout_s": self.timeout.as_secs_f64(), "filled": self.needs_prefill(),
             "acks": self.acks.as_deref().unwrap_or("quorum"), "consistency": consistency,
         })
+    }
+}
+
+/// The kind of requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Op {
+    /// Write one key per request: PUT /v1/kv/KEY
+    Put,
+    /// Read one key per request: GET /v1/kv/KEY
+    Get,
+    /// Read or write one key at random; see --reads
+    Mixed,
+    /// Set several keys with one JSON object: POST /write; see --pairs
+    Write,
+    /// Set several keys in a transaction: POST /v1/txn; see --pairs
+    Txn,
+}
+
+impl Op {
+    /// The name in options and reports.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Put => "put",
+            Self::Get => "get",
+            Self::Mixed => "mixed",
+            Self::Write => "write",
+            Self::Txn => "txn",
+        }
     }
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bitacora_os::process::{minimize_timer_slack, sleep_blocking};
 use bitacora_tasks::Tasks;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -64,7 +64,7 @@ struct OpenLoopSchedule {
 }
 
 /// How well an open loop followed its schedule during the measurement.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct ScheduleStats {
     /// The requested number of requests per second.
     pub rate: u32,

@@ -29,7 +29,7 @@ pub enum ConnectionState {
     Good,
     /// The connection is lost.
     Lost,
-    /// The node responded with status 503, or ended a stream. Perhaps another node leads.
+    /// The node responded with status 503. Perhaps another node leads.
     Busy,
 }
 
@@ -59,12 +59,6 @@ impl<'a> ReconnectingConnection<'a> {
             self.connect().await;
         }
         Some((self.connection.as_mut()?, authority(&self.target.url)))
-    }
-
-    /// Takes ownership of the connection, for a stream.
-    pub async fn take_connection(&mut self) -> Option<(Connection, &str)> {
-        self.ensure_connected().await?;
-        Some((self.connection.take()?, authority(&self.target.url)))
     }
 
     /// Tries to connect once. After a failure, the next attempt goes to another node.

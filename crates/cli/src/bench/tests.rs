@@ -1,20 +1,18 @@
 //! Tests the bench against a server that follows the API and can be slow on purpose.
 
-use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::{Body, Bytes};
+use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
 use axum::middleware::map_response;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put};
 use clap::Parser;
 use futures_util::StreamExt;
-use serde_json::{Value as Json, json};
+use serde_json::json;
 use tokio::net::TcpListener;
 
 use super::options::BenchArgs;
@@ -44,29 +42,11 @@ struct MockNode {
     delay: Duration,
     /// The duration of the 21st write.
     stall: Duration,
-    /// The first stream ends after this many lines.
-    ends_after: Option<u64>,
     writes: AtomicU64,
-    streams: AtomicU64,
     scrapes: AtomicU64,
-    violations: Mutex<Vec<String>>,
 }
 
 impl MockNode {
-    fn record_violation(&self, what: String) {
-        self.violations.lock().unwrap().push(what);
-    }
-
-    /// The key of an operation. Records a violation if the operation is not as the API defines it.
-    fn parse_key(&self, line: &str) -> String {
-        let operation: Json = serde_json::from_str(line).unwrap_or_default();
-        let (key, value) = (operation["key"].as_str(), operation["value"].as_str());
-        if key.is_none() || value.is_none_or(|value| value.len() != 256) {
-            self.record_violation(format!("not an operation: {line:?}"));
-        }
-        key.unwrap_or_default().to_owned()
-    }
-
     async fn write(&self) {
         let is_stalled = self.writes.fetch_add(1, Relaxed) == 20;
         let delay = if is_stalled { self.stall } else { self.delay };
@@ -97,60 +77,6 @@ async fn read(Path(key): Path<String>) -> String {
     format!("fill:{key}")
 }
 
-async fn batch(State(node): State<Arc<MockNode>>, body: String) -> Response {
-    let keys: BTreeSet<String> = body.lines().map(|line| node.parse_key(line)).collect();
-    if keys.len() != 16 {
-        return (StatusCode::BAD_REQUEST, "{}").into_response();
-    }
-    r#"{"index":1}"#.into_response()
-}
-
-/// Responds to each line, even if it comes in parts. Every tenth response is an error; the stream
-/// continues.
-async fn stream(State(node): State<Arc<MockNode>>, body: Body) -> Response {
-    let is_first = node.streams.fetch_add(1, Relaxed) == 0;
-    let ends_after = node.ends_after.filter(|_| is_first).unwrap_or(u64::MAX);
-    let mut parts = body.into_data_stream();
-    let responses = async_lines(move |send| async move {
-        let (mut rest, mut count) = (String::new(), 0);
-        while let Some(Ok(part)) = parts.next().await {
-            rest.push_str(std::str::from_utf8(&part).unwrap());
-            while let Some((line, after)) = rest.split_once('\n') {
-                node.parse_key(line);
-                count += 1;
-                if count > ends_after {
-                    return;
-                }
-                let response = match count % 10 {
-                    0 => json!({"line": count, "error": "precondition_failed", "outcome": "x"}),
-                    _ => json!({"line": count, "index": count}),
-                };
-                send.send(format!("{response}\n")).await.unwrap();
-                rest = after.to_owned();
-            }
-        }
-    });
-    Body::from_stream(responses).into_response()
-}
-
-/// The lines that `work` sends, as the body of a response that ends with `work`.
-fn async_lines<F: Future<Output = ()> + Send + 'static>(
-    work: impl FnOnce(tokio::sync::mpsc::Sender<String>) -> F,
-) -> impl futures_util::Stream<Item = Result<String, std::io::Error>> {
-    let (send, receive) = tokio::sync::mpsc::channel(16);
-    let state = (Box::pin(work(send)), receive, false);
-    futures_util::stream::unfold(state, |(mut work, mut receive, mut is_done)| async move {
-        let line = loop {
-            tokio::select! {
-                biased;
-                line = receive.recv() => break line?,
-                () = &mut work, if !is_done => is_done = true,
-            }
-        };
-        Some((Ok(line), (work, receive, is_done)))
-    })
-}
-
 /// Adds the header by which a node is known.
 async fn add_node_header(response: Response) -> impl IntoResponse {
     ([("bitacora-node", "node1")], response)
@@ -166,8 +92,7 @@ async fn run(mut node: MockNode, options: &str) -> (Report, Arc<MockNode>) {
         .route("/metrics", get(metrics))
         .route("/v1/kv/{key}", put(set).get(read))
         .route("/write", post(set))
-        .route("/v1/batch", post(batch))
-        .route("/v1/stream", post(stream))
+        .route("/v1/txn", post(set))
         .layer(map_response(add_node_header))
         .with_state(Arc::clone(&node));
     let duration = if options.contains("--duration") { "" } else { "--duration 300ms" };
@@ -179,7 +104,6 @@ async fn run(mut node: MockNode, options: &str) -> (Report, Arc<MockNode>) {
         _ = async { axum::serve(listener, router).await } => panic!("the server ended"),
         report = super::measure(&args, |_| {}) => report.unwrap(),
     };
-    assert_eq!(*node.violations.lock().unwrap(), Vec::<String>::new());
     (report, node)
 }
 
@@ -188,8 +112,8 @@ fn latency(summary: &Summary) -> Latencies {
 }
 
 #[tokio::test]
-async fn a_batch_counts_for_each_of_its_writes() {
-    let (report, _) = run(MockNode::default(), "--op batch --clients 4 --keys 20").await;
+async fn a_transaction_counts_for_each_of_its_writes() {
+    let (report, _) = run(MockNode::default(), "--op txn --pairs 16 --clients 4 --keys 20").await;
     assert!(report.all.requests > 0 && report.errors.is_empty(), "{report:?}");
     assert_eq!(report.all.ops, 16 * report.all.requests);
 }
@@ -203,30 +127,6 @@ async fn mixed_reads_and_writes_are_reported_separately() {
     assert_eq!(reads.ops + writes.ops, report.all.ops);
     assert!(latency(&reads).p50 < latency(&writes).p50, "{report:?}");
     assert!(latency(&writes).p50 >= 5.0, "{report:?}");
-}
-
-#[tokio::test]
-async fn stream_matches_responses_and_reopens_after_close() {
-    let ends = MockNode { ends_after: Some(95), ..MockNode::default() };
-    // Long enough for a machine that stalls for a moment.
-    let (report, node) = run(ends, "--op stream --clients 1 --window 8 --duration 2s").await;
-    assert!(report.all.requests > 95, "{report:?}");
-    assert_eq!((node.streams.load(Relaxed), report.connections_lost), (2, 0));
-    // One for each line that was unanswered when the first stream ended.
-    assert!((1..=8).contains(&report.errors["stream ended"]), "{report:?}");
-    assert!(report.errors["line precondition_failed"] >= 9);
-    assert_eq!(report.errors.len(), 2, "{report:?}");
-}
-
-#[tokio::test]
-async fn lines_of_a_stream_go_out_on_schedule() {
-    // Long enough for a machine that stalls for a moment.
-    let options = "--op stream --clients 2 --rate 1000 --duration 2s";
-    let (report, _) = run(MockNode::default(), options).await;
-    let schedule = report.schedule.unwrap();
-    assert_eq!(schedule.due, 2_000);
-    let completed = report.all.requests + report.errors["line precondition_failed"];
-    assert!(completed + schedule.never_sent <= 2_000 && completed >= 1_000, "{report:?}");
 }
 
 /// The server stalls once for 150 ms. Meanwhile a closed loop sends nothing, so it has only one
@@ -279,14 +179,8 @@ async fn cpu_time_is_per_node_and_lists_unreachable_nodes() {
 }
 
 #[test]
-fn stream_refuses_acks_option() {
-    let refused = Workload::new(&args("--op stream --acks all")).unwrap_err();
-    assert!(refused.to_string().contains("--acks"));
-}
-
-#[test]
 fn a_request_of_more_keys_than_there_are_is_refused() {
-    for line in ["--op batch --batch 5 --keys 4", "--op write --pairs 5 --keys 4"] {
+    for line in ["--op txn --pairs 5 --keys 4", "--op write --pairs 5 --keys 4"] {
         assert!(Workload::new(&args(line)).unwrap_err().to_string().contains("raise --keys"));
     }
 }

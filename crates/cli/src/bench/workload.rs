@@ -6,43 +6,10 @@ use bitacora_client::Credentials;
 use bitacora_os::random::Random;
 use hyper::Request;
 use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HOST};
-use hyper::http::request::Builder;
+use serde_json::json;
 
-use super::options::BenchArgs;
+use super::options::{BenchArgs, Op};
 use crate::error::CliError;
-
-const NDJSON: &str = "application/x-ndjson";
-
-/// The kind of requests.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Op {
-    /// Write one key per request: PUT /v1/kv/KEY
-    Put,
-    /// Read one key per request: GET /v1/kv/KEY
-    Get,
-    /// Read or write one key at random; see --reads
-    Mixed,
-    /// Set several keys with one JSON object: POST /write; see --pairs
-    Write,
-    /// Write several keys atomically: POST /v1/batch; see --batch
-    Batch,
-    /// Write one key per line over persistent connections: POST /v1/stream; see --window
-    Stream,
-}
-
-impl Op {
-    /// The name in options and reports.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Put => "put",
-            Self::Get => "get",
-            Self::Mixed => "mixed",
-            Self::Write => "write",
-            Self::Batch => "batch",
-            Self::Stream => "stream",
-        }
-    }
-}
 
 /// What all requests of a run have in common.
 #[derive(Debug)]
@@ -67,10 +34,6 @@ pub struct RequestSpec {
 impl Workload {
     /// Checks the options.
     pub fn new(args: &BenchArgs) -> Result<Self, CliError> {
-        if args.op == Op::Stream && args.acks.is_some() {
-            let reason = "--acks does not work with --op stream, which always waits for a majority";
-            return Err(CliError::Usage(reason.to_owned()));
-        }
         let (each, keys) = (args.keys_per_request(), args.keys);
         if u64::from(each) > keys {
             return Err(CliError::Usage(format!(
@@ -86,7 +49,7 @@ impl Workload {
         let is_write = match self.args.op {
             Op::Get => false,
             Op::Mixed => random.next_u64() % 100 >= u64::from(self.args.reads),
-            Op::Put | Op::Write | Op::Batch | Op::Stream => true,
+            Op::Put | Op::Write | Op::Txn => true,
         };
         RequestSpec { is_write, key: random.next_u64() % self.args.keys }
     }
@@ -103,14 +66,16 @@ impl Workload {
             _ => String::new(),
         };
         let mut body = Vec::new();
-        let head = match self.args.op {
+        let mut head = match self.args.op {
             Op::Write => {
                 self.append_object(&mut body, self.keys_from(key));
                 Request::post(format!("/write{query}")).header(CONTENT_TYPE, "application/json")
             }
-            Op::Batch => {
-                self.keys_from(key).for_each(|key| self.append_put_json_line(&mut body, key));
-                Request::post(format!("/v1/batch{query}")).header(CONTENT_TYPE, NDJSON)
+            Op::Txn => {
+                let put = |key| json!({"key": format!("bench-{key:08}"), "value": self.value});
+                let then: Vec<_> = self.keys_from(key).map(put).collect();
+                body = json!({"then": then}).to_string().into_bytes();
+                Request::post(format!("/v1/txn{query}")).header(CONTENT_TYPE, "application/json")
             }
             _ if is_write => {
                 body.extend_from_slice(self.value.as_bytes());
@@ -120,26 +85,11 @@ impl Workload {
             }
             _ => Request::get(format!("/v1/kv/bench-{key:08}{query}")),
         };
-        self.finish(head, host, body)
-    }
-
-    /// Builds the request of a stream. Fails like [`Self::build_request`].
-    pub fn build_stream_request<B>(&self, host: &str, body: B) -> Result<Request<B>, CliError> {
-        self.finish(Request::post("/v1/stream").header(CONTENT_TYPE, NDJSON), host, body)
-    }
-
-    fn finish<B>(&self, mut head: Builder, host: &str, body: B) -> Result<Request<B>, CliError> {
         if let Some(token) = &self.credentials.token {
             head = head.header(AUTHORIZATION, format!("Bearer {}", token.trim()));
         }
         let request = head.header(HOST, host).body(body);
         request.map_err(|error| CliError::Other(format!("cannot build a request: {error}")))
-    }
-
-    /// Appends an operation that sets one key, as a line of JSON.
-    pub fn append_put_json_line(&self, out: &mut Vec<u8>, key: u64) {
-        let value = &self.value;
-        let _ = writeln!(out, "{{\"key\":\"bench-{key:08}\",\"value\":\"{value}\"}}");
     }
 
     /// Appends a JSON object that sets these keys.
@@ -177,8 +127,7 @@ mod tests {
     use crate::bench::tests::args;
     use serde_json::{Value as Json, json};
 
-    const OPTIONS: &str =
-        "--keys 10 --value-size 8 --pairs 2 --batch 2 --acks all --consistency stale";
+    const OPTIONS: &str = "--keys 10 --value-size 8 --pairs 2 --acks all --consistency stale";
 
     fn load(op: Op, options: &str) -> Workload {
         Workload::new(&BenchArgs { op, ..args(options) }).unwrap()
@@ -203,23 +152,12 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_has_an_operation_a_line_and_no_key_twice() {
-        let [head, body] = request(Op::Batch);
-        assert_eq!(head, "POST /v1/batch?acks=all");
-        let lines: Vec<Json> =
-            body.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-        let expected = ["bench-00000009", "bench-00000000"]
+    fn a_transaction_has_no_key_twice() {
+        let [head, body] = request(Op::Txn);
+        assert_eq!(head, "POST /v1/txn?acks=all");
+        let then = ["bench-00000009", "bench-00000000"]
             .map(|key| json!({"key": key, "value": "xxxxxxxx"}));
-        assert_eq!(lines, expected);
-    }
-
-    #[test]
-    fn a_stream_has_the_token() {
-        let mut stream = load(Op::Stream, "");
-        stream.credentials.token = Some("bita_0".to_owned());
-        let request = stream.build_stream_request("h:1", ()).unwrap();
-        assert_eq!(request.uri(), "/v1/stream");
-        assert_eq!(request.headers()[AUTHORIZATION], "Bearer bita_0");
+        assert_eq!(body, json!({"then": then}).to_string());
     }
 
     #[test]

@@ -24,7 +24,6 @@ use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::WatchReceiver;
 use openraft::impls::ProgressResponder;
 use openraft::metrics::RaftServerMetrics;
-use openraft::raft::WriteOption;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -136,54 +135,6 @@ impl Raft {
         let position = position(written.log_id);
         let phases = self.record_phases(position, proposed_at);
         Ok(CommittedProposal { position, outcome: written.data, phases })
-    }
-
-    /// Puts encoded proposals into the log, one after the other with nothing between them, each as
-    /// an entry of its own. Waits until they are applied on this node, at most until `deadline`.
-    ///
-    /// # Errors
-    /// An error of the whole call means the same as in [`Raft::propose`], and no proposal is in the
-    /// log. After an error of a single proposal, its outcome is unknown.
-    pub(crate) async fn propose_all(
-        &self,
-        proposals: Vec<Bytes>,
-        deadline: Instant,
-    ) -> Result<Vec<Result<(Position, Outcome), ProposeError>>, ProposeError> {
-        let Some(_in_flight) = self.inner.gate.try_enter() else {
-            return Err(ProposeError::transferring_leadership());
-        };
-        let proposed_at = self.now();
-        let count = proposals.len();
-        let mut results = Vec::with_capacity(count);
-        let payloads: Vec<_> = proposals.into_iter().map(Payload::from).collect();
-        let mut responses =
-            self.inner.openraft.client_write_many(payloads, WriteOption::default()).await?;
-        let ended = loop {
-            match tokio::time::timeout_at(deadline, responses.next()).await {
-                Ok(Some(Ok(Ok(written)))) => {
-                    results.push(Ok((position(written.log_id), written.response)));
-                }
-                Ok(Some(Ok(Err(error)))) => match ProposeError::from(error) {
-                    // openraft accepts all of them or none.
-                    refused @ ProposeError::NotProposed(_) => return Err(refused),
-                    error => results.push(Err(error)),
-                },
-                Ok(Some(Err(fatal))) => break ProposeError::from(fatal),
-                Ok(None) => break ProposeError::Stopped("no more responses arrived".to_owned()),
-                Err(_) => break ProposeError::timeout(),
-            }
-            if results.len() == count {
-                break ProposeError::timeout();
-            }
-        };
-        // The stream must not be read again: a late response would count for the wrong proposal.
-        results.resize(count, Err(ended));
-        // The last one is measured for all: they were replicated together.
-        if let Some(Ok((last, _))) = results.last() {
-            self.record_phases(*last, proposed_at);
-        }
-        results.iter().flatten().for_each(|(position, _)| self.log_ack_count(*position, 0));
-        Ok(results)
     }
 
     /// The phases of a write that was just applied. Also records them.

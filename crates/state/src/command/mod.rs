@@ -3,14 +3,12 @@
 //! A [`Command`] is replicated inside a [`Proposal`]. On every node `state` applies it and returns
 //! an [`Outcome`]. A rejection is not an error but an outcome: every node comes to the same one.
 
-mod batch;
 mod codec;
 mod format;
 mod rights;
 mod token;
 pub mod txn;
 
-pub use self::batch::Operation;
 pub use self::codec::{
     DecodeError, command_hash, decode_outcome, decode_proposal, decode_token, encode_outcome,
     encode_proposal, encode_token,
@@ -21,7 +19,7 @@ pub use self::token::{NewToken, Principal, TokenChange, TokenExpiry, TokenOutcom
 
 use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Value, WriteId};
 
-use self::txn::{KeyRange, Txn, TxnError, TxnOp, TxnResult};
+use self::txn::{KeyRange, Txn, TxnError, TxnKind, TxnOp, TxnResult};
 
 /// A command with the data that the leader adds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,6 +105,12 @@ impl StateGrowth {
 }
 
 impl Command {
+    /// Sets all keys atomically. If a key is repeated, its last value wins.
+    pub fn put_all(pairs: Vec<(Key, Value)>) -> Self {
+        let then = pairs.into_iter().map(|(key, value)| TxnOp::Put { key, value, lease: None });
+        Self::Txn(Txn { kind: TxnKind::Write, then: then.collect(), ..Txn::default() })
+    }
+
     /// The format that the cluster must have before this command is proposed.
     pub fn format(&self) -> Format {
         match self {

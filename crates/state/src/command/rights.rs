@@ -176,7 +176,7 @@ mod tests {
 
     use super::*;
     use crate::command::txn::{Condition, Field, Operand, Relation};
-    use crate::command::{Expiry, Operation, TokenChange};
+    use crate::command::{Expiry, TokenChange};
 
     fn key(text: &str) -> Key {
         text.parse().unwrap()
@@ -210,8 +210,8 @@ mod tests {
             relation: Relation::Greater,
             operand: Operand::Number(Field::Version, 0),
         };
-        let operation =
-            Operation { key: one.clone(), value: None, precondition: Precondition::None };
+        let batch =
+            Txn { kind: TxnKind::Batch, ..vec![TxnOp::Delete { keys: (&one).into() }].into() };
         let get = Txn { otherwise: vec![TxnOp::Get { key: one.clone() }], ..Txn::default() };
         let update = TxnOp::Update { key: one.clone(), value: None, lease: None };
         // Each command, and whether it needs the right to read and to write.
@@ -222,7 +222,7 @@ mod tests {
             (put(Precondition::None).with_write_id("id".parse().ok()), false, true),
             (Command::Cancel { id: "id".parse().unwrap() }, false, true),
             (Command::Delete { key: one.clone(), precondition: Precondition::Present }, true, true),
-            (Command::batch(vec![operation]), false, true),
+            (Command::Txn(batch), false, true),
             (Command::Txn(Txn { conditions: vec![exists], ..Txn::default() }), true, false),
             (then(TxnOp::Get { key: one.clone() }), true, false),
             (then(TxnOp::List { keys: all.clone(), limit: 1 }), true, false),

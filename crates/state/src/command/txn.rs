@@ -25,7 +25,7 @@ pub enum TxnKind {
     Tagged(u64),
     /// `POST /write`.
     Write,
-    /// `POST /v1/batch`.
+    /// Puts and deletes of distinct keys. No route makes it, but logs of format 9 may contain it.
     Batch,
 }
 

@@ -19,11 +19,8 @@ pub(crate) const BATCH_LEN_MAX: usize = 64;
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Write {
     /// Encoded as in the log, with the client's principal. The leader sets its own name and clock.
-    #[prost(bytes = "bytes", repeated, tag = "1")]
-    pub proposals: Vec<Bytes>,
-    /// Whether they are lines of a stream. Otherwise there is one.
-    #[prost(bool, tag = "2")]
-    pub is_group: bool,
+    #[prost(bytes = "bytes", tag = "1")]
+    pub proposal: Bytes,
     #[prost(string, optional, tag = "3")]
     pub traceparent: Option<String>,
     #[prost(oneof = "RequiredAcks", tags = "4, 5, 6")]
@@ -43,14 +40,12 @@ pub(crate) enum RequiredAcks {
     Followers(u64),
 }
 
-/// An error, a receipt, or the results of a group, which have only an error or a position.
+/// An error or a receipt.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct WriteResult {
     /// A problem document.
     #[prost(string, optional, tag = "1")]
     error: Option<String>,
-    #[prost(message, repeated, tag = "2")]
-    group: Vec<WriteResult>,
     #[prost(uint64, tag = "3")]
     term: u64,
     #[prost(uint64, tag = "4")]
@@ -119,23 +114,11 @@ impl From<RequiredAcks> for Acks {
     }
 }
 
-impl<T: Into<Self>> From<Result<T, ApiError>> for WriteResult {
-    fn from(result: Result<T, ApiError>) -> Self {
+impl From<Result<Receipt, ApiError>> for WriteResult {
+    fn from(result: Result<Receipt, ApiError>) -> Self {
         let failed =
             |error: ApiError| Self { error: Some(error.to_problem_json()), ..Self::default() };
         result.map_or_else(failed, Into::into)
-    }
-}
-
-impl From<Position> for WriteResult {
-    fn from(Position { term, index }: Position) -> Self {
-        Self { term: term.get(), index: index.get(), ..Self::default() }
-    }
-}
-
-impl From<Vec<Result<Position, ApiError>>> for WriteResult {
-    fn from(results: Vec<Result<Position, ApiError>>) -> Self {
-        Self { group: results.into_iter().map(Self::from).collect(), ..Self::default() }
     }
 }
 
@@ -153,52 +136,34 @@ impl From<Receipt> for WriteResult {
             quorum: receipt.quorum as u64,
             revision: receipt.revision.get(),
             previous_revision: receipt.previous_revision.get(),
-            ..receipt.position.into()
+            term: receipt.position.term.get(),
+            index: receipt.position.index.get(),
+            error: None,
         }
     }
 }
 
-/// Each conversion returns `None` if the message is not valid.
 impl WriteResult {
+    /// `None` if the message is not valid.
     pub(crate) fn into_receipt(self, trace: Option<TraceId>) -> Option<Result<Receipt, ApiError>> {
-        self.unless_failed(|result| {
-            let ack = |Ack { name, is_leader, latency_ns }: &Ack| {
-                let latency = latency_ns.map(Duration::from_nanos);
-                Some(VoterAck { name: name.parse().ok()?, is_leader: *is_leader, latency })
-            };
-            Some(Receipt {
-                position: result.position()?,
-                outcome: decode_outcome(&result.outcome).ok()?,
-                is_duplicate: result.is_duplicate,
-                acks: result.acks.iter().map(ack).collect::<Option<_>>()?,
-                quorum: result.quorum.try_into().ok()?,
-                trace,
-                revision: Index::new(result.revision),
-                previous_revision: Index::new(result.previous_revision),
-            })
-        })
-    }
-
-    pub(crate) fn into_group(
-        self,
-        len: usize,
-    ) -> Option<Result<Vec<Result<Position, ApiError>>, ApiError>> {
-        self.unless_failed(|Self { group, .. }| {
-            let results = Some(group).filter(|group| group.len() == len)?.into_iter();
-            results.map(|result| result.unless_failed(|it| it.position())).collect()
-        })
-    }
-
-    fn position(&self) -> Option<Position> {
-        let (term, index) = (Term::new(self.term), Index::new(self.index));
-        (self.index > 0).then_some(Position { term, index })
-    }
-
-    fn unless_failed<T>(self, read: impl FnOnce(Self) -> Option<T>) -> Option<Result<T, ApiError>> {
-        match &self.error {
-            Some(problem) => ApiError::from_problem_json(problem.as_bytes()).map(Err),
-            None => read(self).map(Ok),
+        if let Some(problem) = &self.error {
+            return ApiError::from_problem_json(problem.as_bytes()).map(Err);
         }
+        let (term, index) = (Term::new(self.term), Index::new(self.index));
+        let ack = |Ack { name, is_leader, latency_ns }: &Ack| {
+            let latency = latency_ns.map(Duration::from_nanos);
+            Some(VoterAck { name: name.parse().ok()?, is_leader: *is_leader, latency })
+        };
+        Some(Ok(Receipt {
+            position: (self.index > 0).then_some(Position { term, index })?,
+            outcome: decode_outcome(&self.outcome).ok()?,
+            is_duplicate: self.is_duplicate,
+            acks: self.acks.iter().map(ack).collect::<Option<_>>()?,
+            quorum: self.quorum.try_into().ok()?,
+            trace,
+            revision: Index::new(self.revision),
+            previous_revision: Index::new(self.previous_revision),
+        }))
     }
 }
 
@@ -232,7 +197,7 @@ mod tests {
         assert_eq!(transmit(receipt()).into_receipt(None).unwrap().unwrap(), receipt());
         for error in [
             StoreError::AcksMissing { receipt: Box::new(receipt()) },
-            StoreError::PreconditionFailed { operation: Some(3), actual: None },
+            StoreError::PreconditionFailed { actual: None },
             StoreError::StateFull { max: 5 },
         ] {
             let sent = ApiError::from(error);
@@ -247,7 +212,6 @@ mod tests {
     #[test]
     fn an_empty_or_incomplete_result_is_not_taken_for_a_success() {
         assert!(WriteResult::default().into_receipt(None).is_none());
-        assert!(transmit(vec![Ok(receipt().position)]).into_group(2).is_none());
         assert!(decode::<Write>(vec![0; BATCH_LEN_MAX + 1].into()).is_none());
     }
 }

@@ -41,7 +41,7 @@ pub(super) async fn send(
     let (command, capture) = tag_if_scanning(app, command);
     let is_batched =
         options.acks.is_none() && options.durable_on.is_none() && has_small_result(&command);
-    let write = encode_write(app, [command], options);
+    let write = encode_write(app, command, options);
     let result = exchange(app, leader, (write, is_batched), options).await?;
     let receipt = result.into_receipt(options.trace.map(|it| it.trace)).ok_or_else(invalid)??;
     match (&receipt.outcome, capture) {
@@ -51,18 +51,6 @@ pub(super) async fn send(
         }
         _ => Ok(receipt),
     }
-}
-
-/// Has `leader` propose each command as an entry of its own, and returns their results.
-pub(super) async fn send_group(
-    app: &App,
-    leader: Arc<Member>,
-    commands: &[Command],
-    options: &WriteOptions,
-) -> Result<Vec<Result<Position, ApiError>>, SendError> {
-    let write = Write { is_group: true, ..encode_write(app, commands.iter().cloned(), options) };
-    let result = exchange(app, leader, (write, false), options).await?;
-    Ok(result.into_group(commands.len()).ok_or_else(invalid)??)
 }
 
 /// The leader cannot send the results of scans. This node takes them from its own state machine.
@@ -99,15 +87,10 @@ fn has_small_result(command: &Command) -> bool {
     }
 }
 
-fn encode_write(
-    app: &App,
-    commands: impl IntoIterator<Item = Command>,
-    options: &WriteOptions,
-) -> Write {
-    let encode = |it| encode_proposal(&app.store.build_proposal(options.principal.clone(), it));
-    let proposals = commands.into_iter().map(encode).collect();
+fn encode_write(app: &App, command: Command, options: &WriteOptions) -> Write {
+    let proposal = encode_proposal(&app.store.build_proposal(options.principal.clone(), command));
     let durable_on = options.durable_on.map(bitacora_types::RaftId::get);
-    Write { proposals, acks: options.acks.map(Into::into), durable_on, ..Write::default() }
+    Write { proposal, acks: options.acks.map(Into::into), durable_on, ..Write::default() }
 }
 
 /// Sends a write, together with others if `is_batched`, and waits for its result.

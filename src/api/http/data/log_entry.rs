@@ -1,10 +1,9 @@
-//! The JSON form of a log entry. Operations have the form that `POST /v1/batch` and `POST /v1/txn`
-//! accept.
+//! The JSON form of a log entry. Operations have the form that `POST /v1/txn` accepts.
 
 use bitacora_state::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, Txn, TxnKind, TxnOp,
 };
-use bitacora_state::command::{Command, Expiry, NewToken, Operation, Precondition, TokenChange};
+use bitacora_state::command::{Command, Expiry, NewToken, Precondition, TokenChange};
 use bitacora_types::{Key, LeaseId, NodeName, PrincipalName, TokenId, TokenName, Value};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -28,7 +27,6 @@ pub(crate) struct LogEntryJson {
     #[serde(flatten)]
     change: LoggedChange,
     pairs: Option<Vec<LoggedChange>>,
-    operations: Option<Vec<LoggedChange>>,
     #[serde(flatten)]
     txn: LoggedTxn,
     voters: Option<Vec<NodeName>>,
@@ -50,7 +48,6 @@ enum LogEntryKind {
     Put,
     Delete,
     Write,
-    Batch,
     Txn,
     Cancel,
     Upgrade,
@@ -61,7 +58,6 @@ enum LogEntryKind {
 #[skip_serializing_none]
 #[derive(Default, Serialize, JsonSchema)]
 struct LoggedChange {
-    op: Option<&'static str>,
     #[serde(flatten)]
     key: KeyFields,
     #[serde(flatten)]
@@ -171,9 +167,10 @@ impl From<&Command> for LogEntryJson {
                 Self { change: LoggedChange::new(key, None, *precondition), ..new(Kind::Delete) }
             }
             Command::Txn(txn) => match txn.kind {
-                TxnKind::General | TxnKind::Tagged(_) => Self { txn: txn.into(), ..new(Kind::Txn) },
+                TxnKind::General | TxnKind::Tagged(_) | TxnKind::Batch => {
+                    Self { txn: txn.into(), ..new(Kind::Txn) }
+                }
                 TxnKind::Write => Self { pairs: Some(changes(txn)), ..new(Kind::Write) },
-                TxnKind::Batch => Self { operations: Some(changes(txn)), ..new(Kind::Batch) },
             },
             Command::Idempotent { id, command } => {
                 Self { idempotency_key: Some(id.to_string()), ..Self::from(&**command) }
@@ -206,11 +203,13 @@ fn describe_token_change(
 }
 
 fn changes(txn: &Txn) -> Vec<LoggedChange> {
-    let change = |Operation { key, value, precondition }| LoggedChange {
-        op: (txn.kind == TxnKind::Batch).then_some(if value.is_some() { "put" } else { "delete" }),
-        ..LoggedChange::new(&key, value.as_ref(), precondition)
+    let change = |op: &TxnOp| match op {
+        TxnOp::Put { key, value, .. } => {
+            Some(LoggedChange::new(key, Some(value), Precondition::None))
+        }
+        _ => None,
     };
-    txn.batch_operations().map(change).collect()
+    txn.then.iter().filter_map(change).collect()
 }
 
 impl LoggedChange {

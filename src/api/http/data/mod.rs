@@ -1,6 +1,5 @@
 //! Endpoints for keys, transactions, watches, the log, leases and locks.
 
-pub(crate) mod batch;
 pub(crate) mod get;
 pub(crate) mod history;
 pub(crate) mod leases;
@@ -12,4 +11,3 @@ pub(crate) mod put;
 pub(crate) mod txn;
 pub(crate) mod watch;
 pub(crate) mod write_status;
-pub(crate) mod write_stream;

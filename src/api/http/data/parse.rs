@@ -13,23 +13,6 @@ use crate::api::common::fields::BASE64_CURSOR;
 use crate::api::common::params;
 use crate::store::ErrorCode;
 
-/// Maximum keys that a request sets or deletes in one entry of the log. While the entry is applied,
-/// other requests wait.
-pub(super) const OPERATIONS_MAX: usize = 4096;
-
-/// Refuses a request that changes too many keys in one entry of the log. `what` is the body, such
-/// as "a batch", and `parts` the name of its parts.
-pub(super) fn check_change_count(count: usize, what: &str, parts: &str) -> Result<(), ApiError> {
-    if count <= OPERATIONS_MAX {
-        return Ok(());
-    }
-    let detail = format!(
-        "{what} can have at most {OPERATIONS_MAX} {parts}, found {count}; POST /v1/stream takes \
-         any number and applies each by itself"
-    );
-    Err(ApiError::new(ErrorCode::BodyTooLarge, detail))
-}
-
 /// Parses `key` or `key_base64`; `None` if both are missing.
 pub(super) fn parse_key(
     text: Option<Cow<'_, str>>,

@@ -16,7 +16,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
-use super::parse::{self, json_to_text};
+use super::parse::json_to_text;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::budget::request_budget;
@@ -28,6 +28,9 @@ use crate::api::common::write::{start_outcome_recorder, submit};
 use crate::api::common::{body, receipt};
 use crate::store::valid_json::ValidJson;
 use crate::store::{Acks, ErrorCode, Receipt, Role, WriteOptions, WriteOutcome};
+
+/// Maximum fields of one write. While its entry is applied, other requests wait.
+const FIELDS_MAX: usize = 4096;
 
 /// `POST /write`: each field of a JSON object becomes a key, all in one log entry.
 pub(crate) fn put_json_fields(
@@ -217,7 +220,13 @@ pub(crate) fn parse_pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
             "the JSON object is empty, so there is nothing to write; send at least one field";
         return Err(ApiError::new(ErrorCode::NotAnObject, detail));
     }
-    parse::check_change_count(fields.len() + omitted, "an object", "fields")?;
+    if fields.len() > FIELDS_MAX {
+        let detail = format!(
+            "an object can have at most {FIELDS_MAX} fields, found {}; send several requests",
+            fields.len() + omitted
+        );
+        return Err(ApiError::new(ErrorCode::BodyTooLarge, detail));
+    }
     let pair =
         |(name, value): (String, &RawValue)| Ok((Key::new(name)?, parse_field_value(value)?));
     fields.into_iter().map(pair).collect()
@@ -262,7 +271,7 @@ impl<'a> Deserialize<'a> for OrderedJsonObject<'a> {
                 let mut positions: BTreeMap<String, usize> = BTreeMap::new();
                 let mut omitted = 0;
                 while let Some((name, value)) = map.next_entry::<String, &'a RawValue>()? {
-                    if fields.len() > parse::OPERATIONS_MAX {
+                    if fields.len() > FIELDS_MAX {
                         omitted += 1;
                         continue;
                     }

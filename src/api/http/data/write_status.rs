@@ -136,7 +136,7 @@ fn respond(app: &App, access: &Access, position: Position, mut outcome: Outcome)
     if let (Outcome::Txn(done), Err(_)) = (&mut outcome, access.check(Permission::ReadAllKeys)) {
         done.results = vec![TxnOpResult::Evicted];
     }
-    let (state, acks, error) = match rejection_error(&outcome, true) {
+    let (state, acks, error) = match rejection_error(&outcome) {
         _ if outcome == Outcome::Cancelled => (WriteState::Cancelled, None, None),
         None => (WriteState::Applied, acks(app, position.index), None),
         Some(error) => (WriteState::Rejected, None, Some(ApiError::from(error).into_inline())),
