@@ -41,7 +41,6 @@ fn config_toml(config: &Config) -> String {
             text("peers", &members.iter().map(member).collect::<Vec<_>>().join(","));
             text("join", &listed(ask));
         }
-        Bootstrap::Join(urls) if urls.is_empty() => text("join", "wait"),
         Bootstrap::Join(urls) => text("join", &listed(urls)),
         Bootstrap::LegacyLeader(_) | Bootstrap::LegacyFollower(_) => {
             panic!("a file cannot express a legacy bootstrap")
@@ -70,13 +69,12 @@ fn config_toml(config: &Config) -> String {
     file
 }
 
-fn numeric_options(config: &Config) -> [(&'static str, u128); 18] {
+fn numeric_options(config: &Config) -> [(&'static str, u128); 17] {
     let (timing, log, limits) = (&config.timing, &config.log, &config.limits);
     [
         ("heartbeat_interval_ms", timing.heartbeat_interval.as_millis()),
         ("election_timeout_min_ms", timing.election_timeout_min.as_millis()),
         ("election_timeout_max_ms", timing.election_timeout_max.as_millis()),
-        ("slow_disk_handover_ms", timing.slow_disk_threshold.as_millis()),
         ("segment_size_bytes", log.segment_size_bytes.into()),
         ("snapshot_entries", log.snapshot_entries.into()),
         ("snapshot_log_bytes", log.snapshot_log_bytes.into()),
@@ -121,12 +119,10 @@ fn any_value(name: &'static str) -> BoxedStrategy<String> {
                     urls.iter().enumerate().map(peer).collect::<Vec<_>>().join(",")
                 })
                 .boxed(),
-            "join" => prop_oneof![
-                vec(url, 1..4).prop_map(|urls| urls.join(", ")),
-                Just("wait".to_owned()),
-                Just(String::new()),
-            ]
-            .boxed(),
+            "join" => {
+                prop_oneof![vec(url, 1..4).prop_map(|urls| urls.join(", ")), Just(String::new()),]
+                    .boxed()
+            }
             "join_as" => "voter|learner".boxed(),
             "cluster_secret_file" | "tls_cert" | "tls_key" | "client_ca" => "[a-z/]{0,4}".boxed(),
             "insecure" => "|clients|all".boxed(),

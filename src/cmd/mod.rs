@@ -163,7 +163,7 @@ enum CliCommand {
     ///
     /// The exit code is 0 while the cluster accepts writes, else 1.
     Status(ClientArgs),
-    /// List, add, remove and replace members, or transfer leadership
+    /// List, promote, remove and replace members, or transfer leadership
     Cluster(cluster::ClusterArgs),
     /// Diagnose cluster problems and suggest next steps
     #[command(after_help = doctor::EXIT_CODES_HELP)]

@@ -113,7 +113,6 @@ fn write_message_seeds() {
             r#"{"type":"join","cluster_id":"07","bootstrap_node":"n","#,
             r#""members":[{"raft_id":1,"name":"n","url":"http://a:1"}],"assigned_id":1}"#
         ),
-        r#"{"type":"invite","cluster_id":"07","urls":["http://a:1"],"learner":true}"#,
         r#"{"type":"admit","cluster_id":"07","raft_id":7,"node":"n","url":"http://a:1"}"#,
         r#"{"type":"check_membership","cluster_id":"07","raft_id":7,"joined_at":3}"#,
         r#"{"type":"disk_space","cluster_id":"07"}"#,

@@ -11,7 +11,6 @@ use super::{Role, Status, Store};
 pub use bitacora_consensus::followers::{ClusterHealth, Liveness, MemberStatus};
 pub use bitacora_consensus::leadership::transfer::TransferError;
 pub use bitacora_consensus::members::change::ChangeError;
-pub use bitacora_consensus::members::invite::InviteError;
 pub use bitacora_consensus::members::plan::{ChangePlan, MembershipChange};
 
 impl Store {

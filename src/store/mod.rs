@@ -43,8 +43,7 @@ pub use self::error::{
 pub use self::leases::LeaseReport;
 pub use self::locks::{LockRequest, lock_key_range};
 pub use self::members::{
-    ChangeError, ChangePlan, ClusterHealth, InviteError, Liveness, MemberStatus, MembershipChange,
-    TransferError,
+    ChangeError, ChangePlan, ClusterHealth, Liveness, MemberStatus, MembershipChange, TransferError,
 };
 pub use self::read::{Consistency, ListPage, ListQuery, LogPage, ReadOutput};
 pub use self::retained::RetainedValues;
@@ -328,7 +327,7 @@ impl Store {
         }
         if !status.members.is_empty() && status.member(me).is_none() {
             let reason = "this node is not a member in the newest membership that it knows; if \
-                          this does not change soon, check GET /v1/cluster/members of another node";
+                          this does not change soon, check GET /v1/cluster of another node";
             return Err(reason.to_owned());
         }
         if status.role == Role::Leader {

@@ -34,10 +34,6 @@ pub enum Consistency {
     /// The response includes everything that was acknowledged before the request arrived.
     #[default]
     Linearizable,
-    /// The leader responds without contacting other nodes, if a majority has acknowledged it within
-    /// the lease ([`Store::leader_lease`]). For that long there may be another leader that this one
-    /// does not know. On any other node, the read is linearizable.
-    Lease,
     /// This node responds from its own state. The response says how old that may be.
     Stale,
 }
@@ -156,8 +152,7 @@ fn page<'a>(
 }
 
 impl Store {
-    /// Waits until this node may serve a read with this consistency, whichever node leads. Returns
-    /// the consistency that the read has, which may be stronger.
+    /// Waits until this node may serve a read with this consistency, whichever node leads.
     ///
     /// # Errors
     /// [`StoreError::NoLeader`], [`StoreError::NoQuorum`] or [`StoreError::ReadTimeout`] at the
@@ -166,9 +161,9 @@ impl Store {
         &self,
         wanted: Consistency,
         deadline: Instant,
-    ) -> Result<Consistency, StoreError> {
+    ) -> Result<(), StoreError> {
         if wanted == Consistency::Stale {
-            return Ok(wanted);
+            return Ok(());
         }
         let mut pause = RETRY_DELAY_MIN;
         loop {
@@ -177,15 +172,13 @@ impl Store {
                 // Boxed: keeps the future of a request small.
                 None => Box::pin(self.route(deadline)).await?,
             };
-            let has_lease = || self.is_fresh(Some(self.leader_lease()));
             let passed = match route {
-                Route::Local if wanted == Consistency::Lease && has_lease() => return Ok(wanted),
                 Route::Local => self.confirm_leadership(deadline).await,
                 Route::Forward(leader) => Box::pin(self.apply_read_index(&leader, deadline)).await,
             };
             let may_change = matches!(passed, Err(StoreError::NotLeader | StoreError::NoQuorum));
             if !may_change || Instant::now() + 2 * pause >= deadline {
-                return passed.map(|()| Consistency::Linearizable);
+                return passed;
             }
             tokio::time::sleep(pause).await;
             pause = RETRY_DELAY_MAX.min(2 * pause);
@@ -385,7 +378,7 @@ impl Store {
     fn observe_staleness(&self, consistency: Consistency) -> Option<Duration> {
         let staleness = match consistency {
             Consistency::Linearizable => None,
-            Consistency::Lease | Consistency::Stale => self.inner.consensus.raft.staleness(),
+            Consistency::Stale => self.inner.consensus.raft.staleness(),
         };
         if let Some(staleness) = staleness {
             self.inner.metrics.api.read_staleness.observe(staleness);

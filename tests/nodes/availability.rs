@@ -47,7 +47,7 @@ fn assert_serves_only_stale_reads(node: &Node, key: &str, value: &str) {
     assert_eq!((write.header("bitacora-leader"), write.field("leader")), (None, Json::Null));
     let ready = node.send(&get("/readyz")).expect_status(503);
     assert_eq!((ready.header("bitacora-leader"), ready.field("leader")), (None, Json::Null));
-    let members = node.send(&get("/v1/cluster/members?timeout=10ms")).expect_status(200).json();
+    let members = node.send(&get("/v1/cluster?timeout=10ms")).expect_status(200).json();
     assert_eq!((&members["leader"], &members["view"]), (&Json::Null, &"own".into()), "{members}");
 
     let started = Instant::now();

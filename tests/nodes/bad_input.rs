@@ -423,10 +423,9 @@ fn invalid_header_values_are_refused() {
 
 #[test]
 fn an_idempotency_key_is_refused_where_it_would_not_make_a_retry_safe() {
-    let shows = "GET /v1/cluster/members shows";
+    let shows = "GET /v1/cluster shows";
     let cases = [
         (post("/v1/locks/deploy", "ana"), "possible only with lease="),
-        (post("/v1/cluster/members", r#"{"url":"http://127.0.0.1:1"}"#), shows),
         (delete("/v1/cluster/members/node9"), shows),
         (post("/v1/cluster/members/node9/promote", ""), shows),
         (post("/v1/cluster/members/node9/replace", r#"{"with":"node8"}"#), shows),
@@ -850,9 +849,9 @@ fn cross_origin_writes_are_refused_on_every_route() {
 }
 
 #[test]
-fn a_waiting_node_refuses_a_cross_origin_invitation() {
+fn a_waiting_node_refuses_a_cross_origin_control_message() {
     let mut cluster = Cluster::unstarted(0, &[]);
-    let at = cluster.add_joiner(&[], &[]);
+    let at = cluster.add_joiner_with_urls("http://127.0.0.1:1", &[]);
     cluster.nodes[at].start();
     let node = &cluster.nodes[at];
     eventually("it waits", WAIT_TIMEOUT, || node.try_heartbeat());

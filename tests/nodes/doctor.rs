@@ -155,12 +155,20 @@ fn a_wiped_voter_is_not_reported_as_a_foreign_node() {
     cluster.nodes[at].kill();
     let mut waiting = command(BITACORA);
     let listen = format!("127.0.0.1:{}", cluster.nodes[at].port);
-    waiting.args(["serve", "--node-id", &name, "--listen", &listen, "--join", "wait"]);
+    waiting.args([
+        "serve",
+        "--node-id",
+        &name,
+        "--listen",
+        &listen,
+        "--join",
+        "http://127.0.0.1:1",
+    ]);
     waiting.arg("--data-dir").arg(cluster.path().join("empty"));
     let _waiting = Process::start(waiting, &cluster.path().join("waiting.log"));
-    eventually("it waits for an invitation", WAIT_TIMEOUT, || {
+    eventually("it waits for a cluster", WAIT_TIMEOUT, || {
         let waits = cluster.nodes[at].try_heartbeat()?["waiting_for"].as_str()?.to_owned();
-        waits.contains("for an invitation").then_some(())
+        waits.contains("for a cluster").then_some(())
     });
     let others: Vec<_> = cluster.nodes.iter().filter(|node| node.name != name).collect();
     let (code, report, _) = run_cli(&["doctor"], &others);
@@ -171,17 +179,18 @@ fn a_wiped_voter_is_not_reported_as_a_foreign_node() {
     // The waiting node has no cluster to examine, but says what it waits for.
     let (code, report, _) = run_cli(&["doctor"], &[&cluster.nodes[at]]);
     let what = report["findings"][0]["what"].as_str().unwrap();
-    assert!(code == 2 && what.contains("for an invitation"), "{report}");
+    assert!(code == 2 && what.contains("for a cluster"), "{report}");
 }
 
 #[test]
 fn a_schema_error_is_not_reported_as_a_json_syntax_error() {
     let cluster = Cluster::start(1, &[]);
-    let send =
-        |body: &str| cluster.nodes[0].send(&post("/v1/cluster/members", body)).expect_status(400);
+    let send = |body: &str| {
+        cluster.nodes[0].send(&post("/v1/cluster/members/node1/replace", body)).expect_status(400)
+    };
     for (body, code, expected) in [
         ("{}", "bad_json", "missing field"),
-        ("{\"url\":7}", "bad_json", "must look like"),
+        ("{\"with\":7}", "bad_json", "must look like"),
         ("{", "bad_json", "is not JSON"),
         ("[]", "not_an_object", "not an object"),
     ] {

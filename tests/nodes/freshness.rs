@@ -55,12 +55,6 @@ fn a_read_that_would_exceed_max_staleness_becomes_linearizable() {
     let (node, consistency, read) = served_by("consistency=stale&max_staleness=0ms");
     assert_eq!((&node, consistency.as_str()), (&names[1], "linearizable"), "{read}");
     assert_eq!(read.header("bitacora-staleness-ms"), None);
-    let (node, consistency, _) = served_by("consistency=lease");
-    assert_eq!((&node, consistency.as_str()), (&names[1], "linearizable"));
-    let read = cluster.nodes[leader].send(&get("/v1/kv/k?consistency=lease")).expect_status(200);
-    assert_eq!(read.header("bitacora-consistency"), Some("lease"));
-    // A majority has responded within the lease, which is as long as the upper election timeout.
-    assert!(read.header_u64("bitacora-staleness-ms").unwrap() <= 6000, "{read}");
 
     let other = (0..3).find(|node| *node != leader && *node != follower).unwrap();
     cluster.nodes[leader].kill();
@@ -70,13 +64,13 @@ fn a_read_that_would_exceed_max_staleness_becomes_linearizable() {
             .then_some(())
     });
     assert_eq!(read_at_follower(&cluster, "consistency=stale").expect_status(200).text(), "v");
-    read_at_follower(&cluster, "consistency=lease").expect_status(503);
+    read_at_follower(&cluster, "consistency=linearizable").expect_status(503);
 }
 
 #[test]
 fn an_invalid_staleness_bound_is_refused() {
     let cluster = Cluster::start(1, &[]);
-    for query in ["max_staleness=1s", "consistency=lease&max_staleness=1s", "min_index=-1"] {
+    for query in ["max_staleness=1s", "consistency=lease", "min_index=-1"] {
         let refused = cluster.nodes[0].send(&get(format!("/v1/kv/k?{query}"))).expect_status(400);
         assert_eq!(refused.code(), "bad_parameter", "{refused}");
     }

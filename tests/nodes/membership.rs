@@ -29,7 +29,7 @@ const EXIT_REMOVED: i32 = 76;
 /// Returns the name, role and raft id of each member, as the leader reports them.
 fn members(cluster: &Cluster) -> Vec<(String, String, u64)> {
     let leader = &cluster.nodes[cluster.leader()];
-    let view = leader.send(&get("/v1/cluster/members")).expect_status(200).json();
+    let view = leader.send(&get("/v1/cluster")).expect_status(200).json();
     let member = |member: &Json| {
         let text = |name: &str| member[name].as_str().unwrap().to_owned();
         (text("name"), text("role"), member["raft_id"].as_u64().unwrap())
@@ -51,7 +51,7 @@ fn raft_id(cluster: &Cluster, name: &str) -> u64 {
 fn wait_for_voters(cluster: &Cluster, wanted: &[&str]) {
     eventually(&format!("the voters are {wanted:?}"), WAIT_TIMEOUT, || {
         let leader = cluster.find_leader()?;
-        let view = cluster.nodes[leader].try_send(&get("/v1/cluster/members")).ok()?;
+        let view = cluster.nodes[leader].try_send(&get("/v1/cluster")).ok()?;
         let view = view.json();
         let all = view["members"].as_array()?;
         let is_voter = |member: &&Json| member["role"] == "voter";
@@ -176,7 +176,7 @@ fn a_foreign_cluster_at_the_join_address_is_reported_and_not_joined() {
         (waiting_for.contains(&id) && waiting_for.contains("none of them is in this node's peers"))
             .then_some(())
     });
-    let members = foreign.nodes[0].send(&get("/v1/cluster/members")).expect_status(200).json();
+    let members = foreign.nodes[0].send(&get("/v1/cluster")).expect_status(200).json();
     assert_eq!(members["members"].as_array().unwrap().len(), 1, "{members}");
 }
 
@@ -241,7 +241,7 @@ fn a_wiped_initial_member_rejoins_under_a_new_id() {
         cluster.nodes[lost].start();
         eventually("the new disk votes", WAIT_TIMEOUT, || {
             let leader = cluster.find_leader()?;
-            let view = cluster.nodes[leader].try_send(&get("/v1/cluster/members")).ok()?.json();
+            let view = cluster.nodes[leader].try_send(&get("/v1/cluster")).ok()?.json();
             let named: Vec<_> = view["members"].as_array()?.clone();
             let named: Vec<_> = named.iter().filter(|m| m["name"] == name.as_str()).collect();
             (named.len() == 1 && named[0]["raft_id"] != before && named[0]["role"] == "voter")
@@ -339,12 +339,6 @@ fn a_change_has_a_dry_run_and_is_refused_if_it_would_lose_quorum() {
     let again = post(format!("/v1/cluster/members/{}/promote", names[0]), "");
     let again = change(&cluster.nodes[leader], &again);
     assert_eq!((again.status, again.code().as_str()), (409, "change_refused"), "{again}");
-    let nonsense = change(&cluster.nodes[leader], &post("/v1/cluster/members", "{\"uri\":1}"));
-    assert_eq!(nonsense.status, 400, "{nonsense}");
-    let silent = format!("{{\"url\":\"http://127.0.0.1:{}\"}}", cluster.ports.at(9));
-    let silent = change(&cluster.nodes[leader], &post("/v1/cluster/members", silent));
-    assert_eq!((silent.status, silent.code().as_str()), (409, "change_refused"), "{silent}");
-    assert!(silent.text().contains("--join wait"), "{silent}");
 
     cluster.nodes[followers[1]].kill();
     eventually("the leader misses the node that died", WAIT_TIMEOUT, || {
@@ -364,34 +358,17 @@ fn a_change_has_a_dry_run_and_is_refused_if_it_would_lose_quorum() {
 }
 
 #[test]
-fn a_node_that_waits_is_invited_as_a_learner_and_replaces_a_voter_in_one_step() {
+fn a_node_joins_as_a_learner_and_replaces_a_voter_in_one_step() {
     let mut cluster = Cluster::start_three();
     cluster.nodes[0].send(&put("/v1/kv/k", "v")).expect_status(200);
-    let new = cluster.add_joiner(&[], &[]);
+    let new = cluster.add_joiner(&[0], &["--join-as", "learner"]);
     cluster.nodes[new].start();
-    eventually("it waits", WAIT_TIMEOUT, || {
-        cluster.nodes[new].try_heartbeat()?["waiting_for"]
-            .as_str()?
-            .contains("invitation")
-            .then_some(())
-    });
-    let body = json!({"url": cluster.nodes[new].url(), "learner": true}).to_string();
     let leader = cluster.leader();
-    let dry_run = post("/v1/cluster/members?dry_run=true", body.clone());
-    let dry_run = change(&cluster.nodes[leader], &dry_run).expect_status(200).json();
-    assert_eq!(
-        (&dry_run["done"], &dry_run["after"]["learners"]),
-        (&json!(false), &json!(["node4"]))
-    );
-    let added = change(&cluster.nodes[leader], &post("/v1/cluster/members", body.clone()));
-    assert_eq!(added.expect_status(200).json()["done"], json!(true));
     eventually("it is a learner and has caught up", WAIT_TIMEOUT, || {
         let learner = members(&cluster).into_iter().find(|member| member.0 == "node4")?;
         let has = cluster.nodes[new].send(&get("/v1/kv/k?consistency=stale"));
         (learner.1 == "learner" && has.status == 200).then_some(())
     });
-    let twice = change(&cluster.nodes[leader], &post("/v1/cluster/members", body));
-    assert_eq!((twice.status, twice.code().as_str()), (409, "change_refused"), "{twice}");
     assert_eq!(voters(&cluster).len(), 3, "an explicit learner is not promoted");
 
     let old = cluster.nodes[leader].name.clone();
@@ -414,7 +391,7 @@ fn a_change_whose_leader_is_killed_in_the_middle_is_finished_by_the_next() {
     cluster.nodes[new].start();
     eventually("the learner is there and has caught up", WAIT_TIMEOUT, || {
         let leader = cluster.find_leader()?;
-        let view = cluster.nodes[leader].try_send(&get("/v1/cluster/members")).ok()?.json();
+        let view = cluster.nodes[leader].try_send(&get("/v1/cluster")).ok()?.json();
         let last = view["members"].as_array()?.last()?.clone();
         (last["role"] == "learner" && last["lag_entries"].as_u64()? < 1000).then_some(())
     });
@@ -429,7 +406,7 @@ fn a_change_whose_leader_is_killed_in_the_middle_is_finished_by_the_next() {
     let view = change(&cluster.nodes[leader], &replace);
     assert_eq!((view.status, view.outcome().as_str()), (504, "unknown"), "{view}");
     eventually("the witness has the joint membership", WAIT_TIMEOUT, || {
-        let own = get("/v1/cluster/members?forward=false");
+        let own = get("/v1/cluster?forward=false");
         let view = cluster.nodes[witness].try_send(&own).ok()?.json();
         let voters = view["members"].as_array()?.iter().filter(|m| m["role"] == "voter").count();
         (voters == 4).then_some(())
@@ -449,7 +426,7 @@ fn a_change_whose_leader_is_killed_in_the_middle_is_finished_by_the_next() {
 /// Returns the addresses of the members that the leader gives to clients.
 fn urls(cluster: &Cluster) -> Option<Vec<String>> {
     let leader = cluster.find_leader()?;
-    let view = cluster.nodes[leader].try_send(&get("/v1/cluster/members")).ok()?.json();
+    let view = cluster.nodes[leader].try_send(&get("/v1/cluster")).ok()?.json();
     let url = |member: &Json| member["url"].as_str().map(str::to_owned);
     view["members"].as_array()?.iter().map(url).collect()
 }
@@ -559,7 +536,7 @@ fn clients_get_the_advertised_client_address() {
     eventually("the membership has it", WAIT_TIMEOUT, || {
         (urls(&cluster)? == ["http://public.example:80"]).then_some(())
     });
-    let view = cluster.nodes[0].send(&get("/v1/cluster/members")).expect_status(200).json();
+    let view = cluster.nodes[0].send(&get("/v1/cluster")).expect_status(200).json();
     assert_eq!(view["members"][0]["peer_url"], json!(cluster.nodes[0].url()));
 }
 

@@ -76,7 +76,6 @@ const ALLOWED_TOKENS: [(&str, &[&str]); 8] = [
             "GET /v1/node/activity",
             "GET /v1/cluster/activity",
             "GET /v1/cluster",
-            "GET /v1/cluster/members",
             "GET /v1/cluster/doctor",
         ],
     ),
@@ -89,7 +88,6 @@ const EXAMPLES: [(&str, &str, &str); 7] = [
     // The stream ends at once, because the data is always older.
     ("GET /v1/watch", "prefix=a&max_staleness=1ms", ""),
     ("POST /v1/locks/{key}", "ttl=1s&timeout=1s", ""),
-    ("POST /v1/cluster/members", "timeout=1s", r#"{"url":"http://127.0.0.1:1"}"#),
     ("POST /v1/cluster/members/{name}/replace", "", r#"{"with":"nobody"}"#),
     ("POST /v1/faults", "", r#"{"kind":"slow-disk","for":"100ms","delay":"1ms"}"#),
 ];

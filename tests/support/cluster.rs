@@ -391,8 +391,7 @@ impl Cluster {
     pub fn add_joiner(&mut self, via: &[usize], flags: &[&str]) -> usize {
         let urls: Vec<_> =
             via.iter().map(|at| format!("http://127.0.0.1:{}", self.nodes[*at].port)).collect();
-        let urls = if urls.is_empty() { "wait".to_owned() } else { urls.join(",") };
-        self.add_joiner_with_urls(&urls, flags)
+        self.add_joiner_with_urls(&urls.join(","), flags)
     }
 
     /// Like `add_joiner`, but takes the value of `--join`.

@@ -5,7 +5,7 @@ import type { Diagnosis, Finding, Plan } from './types';
 import { fetchJson, curl, type Request, send, useAction, usePolling, withTimeout } from './api';
 import { heal } from './faults';
 import type { Frame } from './frames';
-import { Command, Field, Form, ErrorNotice } from './components';
+import { Command, ErrorNotice } from './components';
 import { Nodes, nodeState } from './summary';
 import { formatList, t } from './i18n';
 
@@ -45,7 +45,6 @@ export function Operate({ frame }: { frame: Frame }) {
     const [diagnosis, setDiagnosis] = useState<Diagnosis>();
     const [planned, setPlanned] = useState<{ request: Request; plan: Plan }>();
     const [done, setDone] = useState<string>();
-    const [url, setUrl] = useState('');
     const action = useAction();
     const diagnose = async (signal: AbortSignal, onSuccess: () => void) => {
         setDiagnosis(await fetchJson({ path: '/v1/cluster/doctor' }, withTimeout(signal)));
@@ -175,23 +174,12 @@ export function Operate({ frame }: { frame: Frame }) {
                         </p>
                     )}
                 </div>
-                <Form
-                    submit={() =>
-                        dryRun({ method: 'POST', path: MEMBERS, body: JSON.stringify({ url }) })
-                    }
-                >
-                    <Field
-                        label={t(
-                            'A new node, started with --join wait',
-                            'Un nodo nuevo, arrancado con --join wait',
-                        )}
-                        placeholder="http://host4:5000"
-                        required
-                        value={url}
-                        set={setUrl}
-                    />
-                    <button>{t('Add…', 'Añadir…')}</button>
-                </Form>
+                <p class="hint">
+                    {t(
+                        'To add a node, start it with --join and the URL of a member.',
+                        'Para añadir un nodo, arráncalo con --join y la URL de un miembro.',
+                    )}
+                </p>
             </div>
         </div>
     );

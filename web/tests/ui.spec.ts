@@ -273,11 +273,8 @@ test('members change after a dry run, as the doctor advises', async ({ page, clu
     await button(page, 'Confirm').click();
     await expect(page.getByRole('row')).toHaveCount(3);
 
-    const [fourth] = await cluster.plan(1, () => ['--join', 'wait']);
+    const [fourth] = await cluster.plan(1, () => ['--join', new URL(page.url()).origin]);
     await fourth!.start();
-    await page.getByLabel('A new node').fill(fourth!.url);
-    await button(page, 'Add…').click();
-    await button(page, 'Confirm').click();
     await expect(page.getByRole('row', { name: fourth!.name })).toContainText('Writes continue');
 });
 

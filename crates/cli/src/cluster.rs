@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use bitacora_client::responses::{Cluster, Heartbeat, ListedMember};
 use bitacora_client::{Error, Method, Request, RequestKind};
-use bitacora_types::{NodeName, NodeUrl, parse_duration};
+use bitacora_types::{NodeName, parse_duration};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::json;
 
 use super::error::CliError;
 use super::exit::Exit;
-use super::options::{ClientArgs, parse_url, print_response};
+use super::options::{ClientArgs, print_response};
 use super::output::{self, OutputFormat, or_dash};
 
 /// `bitacora cluster`.
@@ -25,21 +25,6 @@ pub struct ClusterArgs {
 enum ClusterCommand {
     /// List the members as seen by the leader
     Members(ClientArgs),
-    /// Add a node that was started with --join wait
-    ///
-    /// The node joins as a learner and is promoted automatically once it has caught up.
-    ///
-    /// Example: bitacora cluster add host4:5000
-    Add {
-        /// The URL of the new node
-        #[arg(value_parser = parse_url)]
-        url: NodeUrl,
-        /// Keep the node a learner until `bitacora cluster promote`
-        #[arg(long)]
-        learner: bool,
-        #[command(flatten)]
-        change: MembershipChangeArgs,
-    },
     /// Remove a member
     ///
     /// The removed member exits with code 76.
@@ -110,11 +95,6 @@ struct TransferArgs {
 pub async fn cluster(args: ClusterArgs) -> Result<Exit, CliError> {
     match args.command {
         ClusterCommand::Members(client) => members(client).await,
-        ClusterCommand::Add { url, learner, change } => {
-            let body = json!({"url": url.as_str(), "learner": learner});
-            let request = Request::new(Method::POST, "/v1/cluster/members").body(body.to_string());
-            submit_change(request, change).await
-        }
         ClusterCommand::Remove { name, change } => {
             let is_sent = !change.client.curl;
             let has_secret = is_sent && change.client.client()?.credentials().token.is_some();
@@ -150,7 +130,7 @@ fn member_path(name: &NodeName, rest: &str) -> String {
 }
 
 async fn members(client: ClientArgs) -> Result<Exit, CliError> {
-    let request = Request::new(Method::GET, "/v1/cluster/members");
+    let request = Request::new(Method::GET, "/v1/cluster");
     let Some(cluster) = client.send_and_print(&request, format_members).await? else {
         return Ok(Exit::Ok);
     };

@@ -183,8 +183,6 @@ impl ReadArgs {
 pub enum Consistency {
     /// Every write that was acknowledged before the request is visible
     Linearizable,
-    /// Read from the leader without contacting other nodes. May be stale just after a leader change
-    Lease,
     /// Read from the contacted node. May be stale
     Stale,
 }
@@ -194,7 +192,6 @@ impl Consistency {
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Linearizable => "linearizable",
-            Self::Lease => "lease",
             Self::Stale => "stale",
         }
     }

@@ -159,8 +159,7 @@ pub enum Bootstrap {
     LegacyLeader(Vec<NodeUrl>),
     /// The legacy follower (`URL_LIDER`): waits until the node at this URL bootstraps the cluster.
     LegacyFollower(NodeUrl),
-    /// `join`: joins the cluster of the nodes at these URLs. If the list is empty, waits for an
-    /// invitation.
+    /// `join`: joins the cluster of the nodes at these URLs.
     Join(Vec<NodeUrl>),
 }
 
@@ -180,7 +179,7 @@ pub struct TimingConfig {
     pub heartbeat_interval: Duration,
     pub election_timeout_min: Duration,
     pub election_timeout_max: Duration,
-    /// `slow_disk_handover_ms`. Zero: never.
+    /// A leader whose syncs take this long transfers leadership to a faster voter. Zero: never.
     pub slow_disk_threshold: Duration,
 }
 

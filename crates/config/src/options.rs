@@ -84,7 +84,6 @@ pub struct ConfigDraft {
     pub advertise: Option<NodeUrl>,
     pub advertise_client: Option<NodeUrl>,
     pub peers: Vec<Peer>,
-    /// An empty list means to wait for an invitation.
     pub join: Option<Vec<NodeUrl>>,
     pub join_as: JoinAs,
     pub data_dir: Option<PathBuf>,
@@ -102,8 +101,6 @@ pub struct ConfigDraft {
     pub enable_faults: bool,
 }
 
-/// Value of `join` for a node that waits for an invitation.
-const JOIN_WAIT: &str = "wait";
 const HOUR_MS: u64 = 3_600_000;
 
 const fn row(
@@ -144,8 +141,8 @@ pub const OPTIONS: &[OptionSpec] = &[
         "Initial cluster members, including this node. Must be the same on all of them: \
          node1=http://host1:5000,node2=http://host2:5000. Empty: this node is a cluster of one."),
     row("join", "\"\"", "URL,…", Text(set_join),
-        "URLs of members of a running cluster. A node with an empty disk joins that cluster. With \
-         the value wait, it waits to be added with bitacora cluster add. Ignored if the disk is \
+        "URLs of members of a running cluster. A node with an empty disk joins that cluster. \
+         Ignored if the disk is \
          not empty. If peers is set too, a node that is listed in peers bootstraps a new cluster \
          if none of these URLs belongs to a cluster; otherwise it joins. If that cluster knows \
          none of the peers, the node does not join: it waits and reports this."),
@@ -188,10 +185,6 @@ pub const OPTIONS: &[OptionSpec] = &[
         "Upper bound of the randomized election timeout. Also how long a follower considers a \
          silent leader alive. A shorter time replaces a hanging leader sooner; if it is too short, \
          a busy leader is replaced needlessly."),
-    row("slow_disk_handover_ms", "250", "milliseconds",
-        Number(0, HOUR_MS, |draft, n| draft.timing.slow_disk_threshold = ms(n)),
-        "A leader transfers leadership if its entries take this long to reach its disk, and four \
-         times longer than on the fastest follower. 0: never."),
     row("segment_size_bytes", "33554432", "bytes",
         Number(64 << 10, 1 << 30, |draft, n| draft.log.segment_size_bytes = n),
         "Size of a log segment. Segments are preallocated. A larger entry gets its own segment."),
@@ -309,7 +302,7 @@ fn set_join(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
         return Ok(());
     }
     let mut urls: Vec<NodeUrl> = Vec::new();
-    for part in text.split(',').map(str::trim).filter(|_| text != JOIN_WAIT) {
+    for part in text.split(',').map(str::trim) {
         let url = part.parse::<NodeUrl>()?;
         if urls.contains(&url) {
             return Err(format!("expected every URL once, found {url} twice"));

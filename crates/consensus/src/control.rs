@@ -37,8 +37,6 @@ pub(crate) enum ControlRequest {
         members: Vec<MemberRecord>,
         assigned_id: u64,
     },
-    /// From a leader to a node without an identity: ask one of these members to admit you.
-    Invite { cluster_id: String, urls: Vec<String>, learner: bool },
     /// From a node without an identity: admit me as a learner with this id.
     Admit { cluster_id: String, raft_id: u64, node: String, url: String },
     /// From a learner that has caught up: make me a voter.
@@ -146,7 +144,7 @@ impl ControlRequest {
     /// The cluster that the receiver must belong to.
     pub(crate) fn required_cluster(&self) -> Option<&str> {
         match self {
-            Self::Hello | Self::Join { .. } | Self::Invite { .. } => None,
+            Self::Hello | Self::Join { .. } => None,
             Self::DiskSpace { cluster_id }
             | Self::Admit { cluster_id, .. }
             | Self::Promote { cluster_id, .. }
@@ -164,7 +162,6 @@ impl ControlRequest {
         match self {
             Self::Hello
             | Self::Join { .. }
-            | Self::Invite { .. }
             | Self::RemainingLeases { .. }
             | Self::Acknowledged { .. }
             | Self::StateHash { .. }

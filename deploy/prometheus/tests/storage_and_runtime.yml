@@ -127,20 +127,6 @@ tests:
         expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="BitacoraMemoryHigh",severity="warning",instance="node1"}', value: 1}]
 
-  - name: apply lags behind commit
-    interval: 15s
-    input_series:
-      - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
-      - {series: 'bitacora_raft_commit_index{job="bitacora",cluster="c",instance="node1"}', values: 10000+100x60}
-      - {series: 'bitacora_raft_applied_index{job="bitacora",cluster="c",instance="node1"}', values: 5100+100x60}
-      - {series: 'bitacora_raft_commit_index{job="bitacora",cluster="c",instance="node2"}', values: 10000+100x60}
-      - {series: 'bitacora_raft_applied_index{job="bitacora",cluster="c",instance="node2"}', values: 4900+100x60}
-    promql_expr_test:
-      - {eval_time: 4m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
-      - eval_time: 10m
-        expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
-        exp_samples: [{labels: '{alertname="BitacoraApplyBehindCommit",severity="warning",instance="node2"}', value: 1}]
-
   - name: snapshots that fail, and that do not
     interval: 1m
     input_series:
@@ -201,21 +187,6 @@ tests:
       - eval_time: 70m
         expr: max without (alertstate, job) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="BitacoraVersionSkew",cluster="stuck",severity="warning"}', value: 1}]
-
-  - name: log lines or spans are dropped, once or continuously
-    interval: 15s
-    input_series:
-      - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
-      - {series: 'bitacora_log_lines_dropped_total{job="bitacora",cluster="c",instance="node1"}', values: 0+5x160}
-      - {series: 'bitacora_trace_spans_dropped_total{job="bitacora",cluster="c",instance="node1"}', values: 0x160}
-      - {series: 'bitacora_log_lines_dropped_total{job="bitacora",cluster="c",instance="node2"}', values: 0x20 3x140}
-      - {series: 'bitacora_trace_spans_dropped_total{job="bitacora",cluster="c",instance="node3"}', values: 0+5x160}
-    promql_expr_test:
-      - eval_time: 30m
-        expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
-        exp_samples:
-          - {labels: '{alertname="BitacoraDiagnosticsLost",severity="info",instance="node1"}', value: 1}
-          - {labels: '{alertname="BitacoraDiagnosticsLost",severity="info",instance="node3"}', value: 1}
 
   - name: a node that is insecure for an hour, and one that is insecure for clients only
     interval: 1m

@@ -36,7 +36,7 @@ const RESPONSE_MARGIN: [Duration; 2] = [Duration::from_millis(10), Duration::fro
 const CONNECTION_BYTES: usize = 32 << 10;
 /// What to do after an administrative request whose response was lost.
 const LOST_CHANGE_ADVICE: &str =
-    "Look at GET /v1/cluster/members or GET /v1/tokens to see whether the change was made";
+    "Look at GET /v1/cluster or GET /v1/tokens to see whether the change was made";
 
 /// Headers of a client's request that the leader needs.
 const FORWARDED_REQUEST_HEADERS: [HeaderName; 3] =

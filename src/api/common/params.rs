@@ -87,8 +87,8 @@ pub(crate) const ACKS: Param = Param::new(
 pub(crate) const CONSISTENCY: Param = Param::new(
     "consistency",
     ParamKind::Text("Consistency", Some("linearizable")),
-    "`linearizable`: sees every write acknowledged before the request. `lease`: the leader's \
-     state, without confirmation by a majority. `stale`: the state of the contacted node.",
+    "`linearizable`: sees every write acknowledged before the request. `stale`: the state of \
+     the contacted node.",
 );
 /// `key=`, `prefix=`, `start=` and `end=`: see [`Params::key_range`].
 pub(crate) const KEY: Param =
@@ -296,10 +296,9 @@ impl Params {
     pub(crate) fn consistency(&mut self) -> Result<Consistency, ApiError> {
         match self.text("consistency")?.as_deref() {
             None | Some("linearizable") => Ok(Consistency::Linearizable),
-            Some("lease") => Ok(Consistency::Lease),
             Some("stale") => Ok(Consistency::Stale),
             Some(other) => {
-                let detail = format!("must be linearizable, lease or stale, found {other:?}");
+                let detail = format!("must be linearizable or stale, found {other:?}");
                 Err(bad_parameter("consistency", detail))
             }
         }

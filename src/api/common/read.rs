@@ -111,7 +111,7 @@ pub(crate) fn record_read(
 
 pub(crate) fn metric_label(consistency: Consistency) -> ReadConsistency {
     match consistency {
-        Consistency::Linearizable | Consistency::Lease => ReadConsistency::Linearizable,
+        Consistency::Linearizable => ReadConsistency::Linearizable,
         Consistency::Stale => ReadConsistency::Stale,
     }
 }
@@ -126,7 +126,6 @@ pub(crate) fn set_freshness_headers<T>(
     }
     let name = match consistency {
         Consistency::Linearizable => "linearizable",
-        Consistency::Lease => "lease",
         Consistency::Stale => "stale",
     };
     headers.insert(CONSISTENCY_HEADER, HeaderValue::from_static(name));

@@ -320,25 +320,6 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "The recent activity of all members",
     )
     .responses(&[(200, JSON, "Activities")]),
-    get(
-        "/v1/cluster/members",
-        Metrics,
-        handler!(cluster::cluster),
-        "The same as `GET /v1/cluster`",
-    )
-    .query(cluster::CLUSTER_PARAMS)
-    .responses(&[(200, JSON, "Cluster")])
-    .errors(&[&[BadParameter, NotReady]]),
-    post(
-        "/v1/cluster/members",
-        Admin,
-        handler!(members::add),
-        "Adds a node that is waiting to join",
-    )
-    .query(members::CHANGE_PARAMS)
-    .required_body(&[(JSON, "NewMember")])
-    .responses(PLAN)
-    .errors(&[LEADER_ERRORS, MEMBERSHIP_ERRORS, JSON_ERRORS]),
     delete("/v1/cluster/members/{name}", Admin, handler!(members::remove), "Removes a member")
         .query(members::CHANGE_PARAMS)
         .responses(PLAN)

@@ -104,7 +104,7 @@ fn scalars() -> Json {
             "pattern": "^\\.*[A-Za-z0-9_~:-][A-Za-z0-9_~.:-]*$",
         },
         "Acks": {"anyOf": [string_enum(&["quorum", "all"]), {"type": "integer", "minimum": 1}]},
-        "Consistency": string_enum(&["linearizable", "lease", "stale"]),
+        "Consistency": string_enum(&["linearizable", "stale"]),
         "Duration": {"type": "string", "pattern": "^[0-9]{1,11}(ms|s|m|h|d)$"},
         "At": {"anyOf": [
             unsigned(), ref_to("Duration"), {"type": "string", "format": "date-time"},
@@ -242,9 +242,6 @@ fn tokens() -> Json {
 
 fn members() -> Json {
     json!({
-        "NewMember": strict_object(json!({
-            "url": ref_to("Url"), "learner?": {"type": "boolean", "default": false},
-        })),
         "Replacement": strict_object(json!({"with": ref_to("Name")})),
         "TransferRequest": strict_object(json!({"to?": nullable(ref_to("Name"))})),
     })

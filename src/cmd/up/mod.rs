@@ -44,9 +44,6 @@ pub struct UpArgs {
     /// Directory for the data and the logs of all nodes
     #[arg(long, value_name = "DIR", default_value = "./bitacora-data")]
     data_dir: PathBuf,
-    /// Do not restart nodes that exit. By default they are restarted after 3 seconds
-    #[arg(long)]
-    no_restart: bool,
     /// Arguments passed to `bitacora serve` on each node
     #[arg(last = true, value_name = "SERVE ARGUMENTS")]
     serve: Vec<String>,
@@ -60,11 +57,10 @@ pub async fn up(args: UpArgs) -> Result<Exit, CliError> {
     let plan = ClusterPlan::load_or_create(&args.data_dir, args.shape, args.serve)?;
     warn_ignored_variables();
     check_ports_free(&plan).await?;
-    let supervisor = Supervisor::start(&plan, !args.no_restart)?;
+    let supervisor = Supervisor::start(&plan, true)?;
     let mut cluster = LocalCluster {
         clock: SystemClock::new(),
         view: ClusterView::new(plan.nodes.iter().map(|node| node.name.as_str())),
-        restarts: !args.no_restart,
         restart_args,
         plan,
         supervisor,
@@ -105,7 +101,6 @@ struct LocalCluster {
     plan: ClusterPlan,
     supervisor: Supervisor,
     view: ClusterView,
-    restarts: bool,
     /// The arguments that start the cluster again.
     restart_args: String,
 }
@@ -121,7 +116,7 @@ impl LocalCluster {
             self.print_timestamped(&event);
         }
         if self.view.ready && !before.ready {
-            let hints = hints(&self.plan, self.view.leader.as_ref(), self.restarts);
+            let hints = hints(&self.plan, self.view.leader.as_ref());
             output::print_message(&format!("{hints}\n"));
         }
     }
@@ -189,14 +184,14 @@ fn port_owner_hint(port: u16) -> String {
 }
 
 /// What is running, and commands that can be pasted: to try, to look, and to kill the leader.
-fn hints(plan: &ClusterPlan, leader: Option<&Heartbeat>, restarts: bool) -> String {
+fn hints(plan: &ClusterPlan, leader: Option<&Heartbeat>) -> String {
     let urls: Vec<&str> = plan.nodes.iter().map(|node| node.url.as_str()).collect();
     let one = urls.first().copied().unwrap_or_default();
     let other = urls.last().copied().unwrap_or_default();
     let (running, all, dir) = (urls.join("  "), plan.addresses(), plan.dir.display());
     let kill = match leader {
         Some(Heartbeat { node, pid: Some(pid), .. }) => {
-            let then = if restarts { " (`up` restarts it after 3 s)" } else { "" };
+            let then = " (`up` restarts it after 3 s)";
             format!("\n  kill -9 {pid}\n      {node} leads: kill it and watch this terminal{then}")
         }
         _ => String::new(),
@@ -233,7 +228,7 @@ mod tests {
     fn the_hints_have_this_clusters_urls_and_the_leaders_process() {
         let dir = tempfile::tempdir().unwrap();
         let leader = Heartbeat { node: "node2".into(), pid: Some(4711), ..Heartbeat::default() };
-        let text = hints(&plan(&dir, 3), Some(&leader), true);
+        let text = hints(&plan(&dir, 3), Some(&leader));
         assert!(text.contains("curl -X POST http://127.0.0.1:6000/write -d '{\"greeting\""));
         assert!(text.contains("curl http://127.0.0.1:6002/v1/kv/greeting"));
         let all = "127.0.0.1:6000,127.0.0.1:6001,127.0.0.1:6002";
@@ -244,6 +239,6 @@ mod tests {
     #[test]
     fn the_hints_of_a_single_node_all_point_to_it() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(hints(&plan(&dir, 1), None, true).matches(":6000").count(), 6);
+        assert_eq!(hints(&plan(&dir, 1), None).matches(":6000").count(), 6);
     }
 }

@@ -18,7 +18,7 @@ use crate::support::{WAIT_TIMEOUT, eventually};
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node hangs or is cut off: twice the longest wait for an election.
 const FAULT_DURATION: Duration = Duration::from_secs(4);
-/// The extra time of each sync. Longer than `slow_disk_handover_ms`.
+/// The extra time of each sync. Longer than `slow_disk_threshold`.
 const SLOW_SYNC: &str = "fdatasync:delay_enter=300000";
 /// Short logs: nodes make snapshots all the time, and a node that was away for long gets one. The
 /// logs keep some seconds of traffic, in case a reader of the log is delayed.

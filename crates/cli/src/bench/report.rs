@@ -240,10 +240,4 @@ mod tests {
         assert!(of(0).contains("100 requests/s were due") && !of(0).contains("NOT reached"));
         assert!(of(300).contains("NOT reached: 300 of 1000"));
     }
-
-    #[test]
-    fn saved_report_round_trips_and_older_format_parses() {
-        let report = report();
-        let saved = serde_json::to_string(&report).unwrap();
-    }
 }

@@ -38,7 +38,7 @@ pub enum ChangeError {
     NotLeader,
     /// This node stopped leading during the change, which may still take effect.
     #[error(
-        "this node stopped leading during the change; GET /v1/cluster/members shows whether the \
+        "this node stopped leading during the change; GET /v1/cluster shows whether the \
          change was made"
     )]
     Deposed,
@@ -62,7 +62,7 @@ pub enum ChangeError {
     /// It was proposed, but is not committed yet.
     #[error(
         "the change was proposed, but is not committed yet: {0}. It completes by itself when a \
-         majority responds; GET /v1/cluster/members shows whether it was made"
+         majority responds; GET /v1/cluster shows whether it was made"
     )]
     Unknown(String),
 }

@@ -48,10 +48,6 @@ impl Cluster {
             ControlRequest::Join { cluster_id, .. } => {
                 new_cluster::handle_repeated_join(identity, &cluster_id)?
             }
-            ControlRequest::Invite { .. } => {
-                let why = format!("this node belongs to cluster {cluster} already");
-                return Err(Refusal::new(RefusalReason::WrongCluster, why));
-            }
             ControlRequest::Admit { raft_id, node, url, .. } => {
                 let malformed = |why| Refusal::new(RefusalReason::Malformed, why);
                 let name: NodeName = node.parse().map_err(malformed)?;
@@ -162,7 +158,7 @@ impl Cluster {
     }
 
     /// Why a node at `url` could not reach all members: one advertises a loopback address.
-    pub(super) fn loopback_conflict(&self, url: &NodeUrl) -> Option<String> {
+    fn loopback_conflict(&self, url: &NodeUrl) -> Option<String> {
         let members = self.inner.raft.members();
         let loopback = members.iter().find(|member| member.url.is_loopback());
         let Member { name, url: member_url, .. } = &**loopback.filter(|_| !url.is_loopback())?;

@@ -5,7 +5,6 @@ pub mod addresses;
 pub mod bootstrap;
 pub mod change;
 mod handlers;
-pub mod invite;
 pub mod plan;
 mod reconcile;
 mod recovery;

@@ -24,14 +24,6 @@ pub enum MembershipChange {
         /// Its id.
         node: RaftId,
     },
-    /// Adds a node that is not known yet, and that becomes a voter in the end. Only for
-    /// `--dry-run`.
-    Add {
-        /// Its name.
-        name: NodeName,
-        /// Whether it stays a learner.
-        is_learner: bool,
-    },
     /// Makes a learner a voter. If there is a voter of the same name, the learner replaces it.
     Promote {
         /// Its name.
@@ -126,7 +118,6 @@ pub fn plan(
     };
     let after = match change {
         MembershipChange::Admit { name, node } => plan.admit(members, name, *node),
-        MembershipChange::Add { name, is_learner } => plan.add(members, name, *is_learner),
         MembershipChange::Promote { name } => plan.promote(members, name)?,
         MembershipChange::Remove { name } => plan.remove(members, name)?,
         MembershipChange::Replace { old, new } => plan.replace(members, old, new)?,
@@ -139,12 +130,6 @@ pub fn plan(
 fn describe(change: &MembershipChange) -> String {
     match change {
         MembershipChange::Admit { name, .. } => format!("{name} joins as a learner"),
-        MembershipChange::Add { name, is_learner: true } => {
-            format!("{name} joins and stays a learner")
-        }
-        MembershipChange::Add { name, is_learner: false } => {
-            format!("{name} joins as a learner and becomes a voter when it has caught up")
-        }
         MembershipChange::Promote { name } => format!("{name} becomes a voter"),
         MembershipChange::Remove { name } => format!("{name} is removed"),
         MembershipChange::Replace { old, new } => {
@@ -188,20 +173,7 @@ impl ChangePlan {
             }
         }
         after.retain(|member| !self.removed_learners.contains(&member.node));
-        after.push(joining_member(name, node, false));
-        after
-    }
-
-    fn add(
-        &mut self,
-        members: &[MemberStatus],
-        name: &NodeName,
-        is_learner: bool,
-    ) -> Vec<MemberStatus> {
-        let mut after = self.admit(members, name, RaftId::new(0));
-        after.pop();
-        after.retain(|member| member.name != *name);
-        after.push(joining_member(name, RaftId::new(0), !is_learner));
+        after.push(joining_member(name, node));
         after
     }
 
@@ -365,11 +337,11 @@ impl ChangePlan {
 }
 
 /// A node that joins counts as responsive, because it has asked to be admitted.
-fn joining_member(name: &NodeName, node: RaftId, is_voter: bool) -> MemberStatus {
+fn joining_member(name: &NodeName, node: RaftId) -> MemberStatus {
     MemberStatus {
         node,
         name: name.clone(),
-        is_voter,
+        is_voter: false,
         is_leader: false,
         liveness: Liveness::Alive,
         since_last_contact: None,
@@ -537,8 +509,8 @@ mod tests {
 
     #[test]
     fn plan_for_a_fourth_voter_recommends_an_odd_number() {
-        let change = MembershipChange::Add { name: name("n4"), is_learner: false };
-        let four = plan(&change, &MemberStatus::parse_shorthand_list("n1* n2 n3")).unwrap();
+        let change = MembershipChange::Promote { name: name("n4") };
+        let four = plan(&change, &MemberStatus::parse_shorthand_list("n1* n2 n3 +n4")).unwrap();
         assert!(four.is_allowed(false));
         assert_eq!(
             (four.after.quorum, four.after.failure_tolerance(), four.before.failure_tolerance()),

@@ -187,7 +187,7 @@ pub(crate) async fn heartbeat(State(app): State<App>) -> axum::Json<Heartbeat> {
     })
 }
 
-/// `GET /v1/cluster` and `GET /v1/cluster/members`: all members as the leader sees them, or as this
+/// `GET /v1/cluster`: all members as the leader sees them, or as this
 /// node sees them if no leader responds.
 pub(crate) async fn cluster(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let mut params = Params::parse(&head.uri)?;

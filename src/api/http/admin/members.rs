@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::extract::{Path, Request, State};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
-use bitacora_types::{Index, NodeName, NodeUrl};
+use bitacora_types::{Index, NodeName};
 use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -19,9 +19,7 @@ use crate::api::common::forward::{self, Served};
 use crate::api::common::membership::{self, ChangeMode};
 use crate::api::common::params::{self, Param, ParamKind, Params};
 use crate::api::common::plan::{self, PlanJson};
-use crate::store::{
-    ChangeError, ChangePlan, ErrorCode, InviteError, MembershipChange, StoreError, WriteOutcome,
-};
+use crate::store::{ChangePlan, ErrorCode, MembershipChange, StoreError};
 
 /// Default `timeout=` of a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -87,37 +85,6 @@ pub(crate) async fn replace(
         Ok(MembershipChange::Replace { old: name.parse()?, new: with.parse()? })
     };
     change(&app, request, build).await
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct AddRequest {
-    url: String,
-    #[serde(default)]
-    learner: bool,
-}
-
-/// `POST /v1/cluster/members` with `{"url":"http://host4:5000"}`.
-pub(crate) async fn add(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    let app = &app;
-    let (head, options, body) = read_request(app, request).await?;
-    let AddRequest { url, learner } =
-        body::parse_json_object(&body, r#"{"url":"http://host4:5000"}"#)?;
-    let url: NodeUrl = url.parse()?;
-    if let Served::Forwarded(response) = route(app, &head, &body, options).await? {
-        return Ok(response);
-    }
-    let joiner = app.store.cluster().identify_unjoined_node(&url).await?;
-    let change = MembershipChange::Add { name: joiner.name.clone(), is_learner: learner };
-    let plan = app.store.cluster().plan_change(&change, options.deadline).await?;
-    if options.is_dry_run {
-        return Ok(plan_response(&plan, options, None).into_response());
-    }
-    if !plan.is_allowed(options.is_forced) {
-        return Err(ChangeError::Refused(Box::new(plan)).into());
-    }
-    let index = app.store.cluster().invite(&joiner, learner, options.deadline).await?;
-    Ok(plan_response(&plan, options, Some(index)).into_response())
 }
 
 #[derive(Deserialize, Default)]
@@ -209,7 +176,7 @@ async fn read_request(
 ) -> Result<(Parts, ChangeParams, Bytes), ApiError> {
     let (head, incoming) = request.into_parts();
     let why = "not possible for a change of the members or the leader. If a response is lost, GET \
-               /v1/cluster/members shows whether the change was made";
+               /v1/cluster shows whether the change was made";
     params::refuse_idempotency_key(&head.headers, why)?;
     let mut params = Params::parse(&head.uri)?;
     let options = ChangeParams {
@@ -240,20 +207,4 @@ fn plan_response(
     done: Option<Index>,
 ) -> axum::Json<PlanJson> {
     axum::Json(plan::to_json(plan, options.is_dry_run, options.is_forced, done))
-}
-
-impl From<InviteError> for ApiError {
-    fn from(error: InviteError) -> Self {
-        let text = error.to_string();
-        match error {
-            InviteError::Timeout(_) => {
-                Self::new(ErrorCode::Timeout, text).with_outcome(WriteOutcome::Unknown)
-            }
-            InviteError::Unreachable { .. }
-            | InviteError::AlreadyMember(_)
-            | InviteError::OtherCluster { .. }
-            | InviteError::LoopbackMember(_)
-            | InviteError::Declined { .. } => Self::new(ErrorCode::ChangeRefused, text),
-        }
-    }
 }

@@ -452,7 +452,7 @@ async fn ensure_fresh(
     if !options.may_forward {
         route::require_leader(app, &head.uri, deadline).await?;
     }
-    let consistency = app.store.read_barrier(consistency, deadline).await?;
+    app.store.read_barrier(consistency, deadline).await?;
     wait_for_index(app, options, deadline).await?;
     Ok(consistency)
 }

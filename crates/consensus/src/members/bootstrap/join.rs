@@ -8,43 +8,23 @@
 //! # Invariants
 //! - JO1 An id belongs to one disk for ever, so an empty disk never votes under an old id.
 
-use bitacora_config::{Bootstrap, JoinAs};
-use bitacora_peer::{PeerError, Refusal, RefusalReason};
+use bitacora_peer::PeerError;
 use bitacora_types::{ClusterId, Index, NodeUrl};
 use futures_util::future::join_all;
 
-use super::new_cluster::{BootstrapError, Bootstrapper, Invitation, RETRY_DELAY};
+use super::new_cluster::{BootstrapError, Bootstrapper, RETRY_DELAY};
 use crate::control::{ControlRequest, ControlResponse, send_control_request};
 use crate::identity::{Identity, InitialMember, JoinInfo};
 
 impl Bootstrapper {
-    /// Waits for an existing cluster at one of these addresses, or for an invitation.
+    /// Waits for an existing cluster at one of these addresses.
     pub(super) async fn wait_to_join(
         &self,
         urls: &[NodeUrl],
     ) -> Result<Option<Identity>, BootstrapError> {
         let names: Vec<_> = urls.iter().map(NodeUrl::as_str).collect();
-        self.report_progress(&match names.as_slice() {
-            [] => "waiting for an invitation: run bitacora cluster add with the URL of this node"
-                .to_owned(),
-            _ => format!("waiting for a cluster at {}", names.join(", ")),
-        });
-        let mut invitations = self.invitation.subscribe();
+        self.report_progress(&format!("waiting for a cluster at {}", names.join(", ")));
         loop {
-            let invitation = invitations.borrow_and_update().clone();
-            if let Some(Invitation { cluster, urls, join_as }) = invitation {
-                // Cancel-safe: a newer invitation replaces this one, and this node asks again with
-                // the same id.
-                tokio::select! {
-                    joined = self.join_as(&cluster, &urls, join_as) => {
-                        if matches!(joined, Ok(None)) {
-                            self.invitation.send_replace(None);
-                        }
-                        return joined;
-                    }
-                    Ok(()) = invitations.changed() => continue,
-                }
-            }
             let (mut reasons, mut own) = (Vec::new(), Vec::new());
             for (url, response) in urls.iter().zip(self.probe_all(urls).await) {
                 match response {
@@ -81,15 +61,6 @@ impl Bootstrapper {
         cluster: &str,
         urls: &[NodeUrl],
     ) -> Result<Option<Identity>, BootstrapError> {
-        self.join_as(cluster, urls, self.config.join_as).await
-    }
-
-    async fn join_as(
-        &self,
-        cluster: &str,
-        urls: &[NodeUrl],
-        join_as: JoinAs,
-    ) -> Result<Option<Identity>, BootstrapError> {
         let node = self.join_id;
         tracing::info!(
             event = "joining",
@@ -113,7 +84,7 @@ impl Bootstrapper {
                     Err(_) => None,
                 };
                 if let Some((at, response)) = admitted {
-                    let identity = self.joined_identity(cluster, response, at, join_as)?;
+                    let identity = self.joined_identity(cluster, response, at)?;
                     self.persist_identity(&identity)?;
                     return Ok(Some(identity));
                 }
@@ -189,7 +160,6 @@ impl Bootstrapper {
         cluster: &str,
         response: &ControlResponse,
         at: Index,
-        join_as: JoinAs,
     ) -> Result<Identity, BootstrapError> {
         let invalid = |_| BootstrapError::InvalidResponse { cluster: cluster.to_owned() };
         let members = response.members.iter().cloned().map(InitialMember::try_from);
@@ -199,27 +169,9 @@ impl Bootstrapper {
             node: self.join_id,
             is_bootstrap_node: false,
             has_log: false,
-            joined: Some(JoinInfo { at, join_as }),
+            joined: Some(JoinInfo { at, join_as: self.config.join_as }),
             members: members.collect::<Result<_, _>>().map_err(invalid)?,
         })
-    }
-
-    /// Takes a leader's invitation.
-    pub(crate) fn accept_invitation(
-        &self,
-        cluster: String,
-        urls: &[String],
-        is_learner: bool,
-    ) -> Result<(), Refusal> {
-        if !matches!(&self.config.bootstrap, Bootstrap::Join(urls) if urls.is_empty()) {
-            let reason = "this node does not wait for an invitation; start it with --join wait";
-            return Err(Refusal::new(RefusalReason::WrongCluster, reason));
-        }
-        let urls: Result<Vec<NodeUrl>, _> = urls.iter().map(|url| url.parse()).collect();
-        let urls = urls.map_err(|reason| Refusal::new(RefusalReason::Malformed, reason))?;
-        let join_as = if is_learner { JoinAs::Learner } else { self.config.join_as };
-        self.invitation.send_replace(Some(Invitation { cluster, urls, join_as }));
-        Ok(())
     }
 }
 

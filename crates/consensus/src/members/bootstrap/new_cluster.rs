@@ -18,7 +18,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bitacora_config::{Bootstrap, JoinAs, NodeConfig};
+use bitacora_config::{Bootstrap, NodeConfig};
 use bitacora_os::{Os, lock};
 use bitacora_peer::{BoxFuture, Handler, Message, Refusal, RefusalReason, Transport};
 use bitacora_types::{ClusterId, InstanceId, NodeName, NodeUrl, RaftId};
@@ -80,14 +80,6 @@ pub enum BootstrapError {
 /// What a node without an identity is waiting for, as text.
 pub type BootstrapProgress = watch::Receiver<String>;
 
-/// A leader's invitation to join its cluster.
-#[derive(Debug, Clone)]
-pub(crate) struct Invitation {
-    pub(crate) cluster: String,
-    pub(crate) urls: Vec<NodeUrl>,
-    pub(crate) join_as: JoinAs,
-}
-
 /// A node that has just started needs a moment to find its bootstrap node.
 const LOOKUP_GRACE: Duration = Duration::from_secs(3);
 
@@ -98,7 +90,6 @@ pub struct Bootstrapper {
     pub(crate) transport: Arc<dyn Transport>,
     progress_text: watch::Sender<String>,
     joined: watch::Sender<Option<Identity>>,
-    pub(crate) invitation: watch::Sender<Option<Invitation>>,
     /// The id of this disk if it joins a cluster. Generated once, so that a repeated request has
     /// the same id.
     pub(super) join_id: RaftId,
@@ -155,7 +146,6 @@ impl Bootstrapper {
             transport,
             progress_text: watch::Sender::new("starting".to_owned()),
             joined: watch::Sender::new(None),
-            invitation: watch::Sender::new(None),
             write_lock: Mutex::new(()),
         })
     }
@@ -442,10 +432,6 @@ impl Bootstrapper {
             ControlRequest::Hello => return Ok(response),
             ControlRequest::Join { cluster_id, members, assigned_id: you, .. } => {
                 (cluster_id, members, you)
-            }
-            ControlRequest::Invite { cluster_id, urls, learner } => {
-                self.accept_invitation(cluster_id, &urls, learner)?;
-                return Ok(response);
             }
             ControlRequest::Admit { .. }
             | ControlRequest::Promote { .. }
@@ -782,24 +768,6 @@ mod tests {
                 assert!(says.contains(said), "{says}");
                 assert_eq!(on_disk(node), None);
             }
-        }
-    }
-
-    #[tokio::test]
-    async fn only_a_node_that_waits_for_an_invitation_accepts_one() {
-        let invitation = serde_json::to_vec(&ControlRequest::Invite {
-            cluster_id: ClusterId::from_bytes([7; 16]).to_string(),
-            urls: vec![url(1).to_string()],
-            learner: false,
-        });
-        let invitation = Bytes::from(invitation.unwrap());
-        for (bootstrap, takes_it) in [
-            (Bootstrap::Join(Vec::new()), true),
-            (Bootstrap::Join(vec![url(3)]), false),
-            (Bootstrap::SingleNode, false),
-        ] {
-            let node = FakeNetwork::default().add_empty_node(2, bootstrap);
-            assert_eq!(send(&node, invitation.clone()).await.is_ok(), takes_it);
         }
     }
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bitacora_peer::{Message, Rpc, Transport, envelope};
 use bitacora_tasks::OnError;
-use bitacora_types::Term;
+use bitacora_types::{NodeUrl, Term};
+use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::new_cluster::RETRY_DELAY;
@@ -22,6 +23,55 @@ use crate::status::Status;
 const VOTERS_READY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cluster {
+    /// For a node that was started with `join` although it has an identity: logs that `join` is
+    /// ignored, and warns if one of these addresses belongs to another cluster.
+    pub fn warn_join_ignored(&self, urls: &[NodeUrl]) {
+        let cluster = self.inner.identity.cluster;
+        tracing::info!(
+            event = "join_ignored",
+            cluster_id = %cluster,
+            "this node already belongs to a cluster: --join is only for empty data directories"
+        );
+        let (this, stop, urls) =
+            (self.clone(), self.inner.raft.context().tasks.stop_token(), urls.to_vec());
+        let check = async move {
+            let hello = |url: &NodeUrl| {
+                let (this, url) = (this.clone(), url.clone());
+                async move {
+                    (
+                        send_control_request(
+                            &*this.inner.raft.context().transport,
+                            &url,
+                            &ControlRequest::Hello,
+                        )
+                        .await,
+                        url,
+                    )
+                }
+            };
+            // Cancel-safe: the requests change nothing on any node.
+            let responses = tokio::select! {
+                responses = join_all(urls.iter().map(hello)) => responses,
+                () = stop.wait_until_requested() => return Ok::<(), StartError>(()),
+            };
+            for (response, url) in responses {
+                let other = response.ok().and_then(|response| response.cluster_id);
+                if let Some(other) = other.filter(|other| *other != cluster.to_string()) {
+                    tracing::warn!(
+                        event = "join_elsewhere",
+                        cluster_id = %cluster,
+                        %url,
+                        other_cluster_id = %other,
+                        "--join has the address of a member of another cluster; to move this node \
+                         there, start it with an empty data directory"
+                    );
+                }
+            }
+            Ok(())
+        };
+        self.inner.raft.context().tasks.spawn("look-at-join", OnError::Log, check);
+    }
+
     /// Completes a bootstrap: gives every member its identity, then initializes the cluster. Does
     /// neither if the cluster is initialized, or if another node bootstraps it.
     pub(crate) async fn initialize(&self) -> Result<(), StartError> {
