@@ -94,15 +94,15 @@ pub struct Report {
     /// The progress of the snapshot that it is receiving, if any.
     pub snapshot: Option<SnapshotProgress>,
     /// Usual duration of a recent sync of its log.
-    pub sync_usual_ms: Option<f64>,
+    pub fsync_p50_ms: Option<f64>,
     /// Longest duration of a recent sync of its log.
-    pub sync_worst_ms: Option<f64>,
+    pub fsync_max_ms: Option<f64>,
     /// How long entries have been waiting for a sync that has not finished.
-    pub sync_pending_ms: Option<f64>,
+    pub fsync_pending_ms: Option<f64>,
     /// 95th percentile of the recent delays of its runtime.
-    pub runtime_late_p95_ms: Option<f64>,
+    pub runtime_lag_p95_ms: Option<f64>,
     /// Longest recent delay of its runtime.
-    pub runtime_late_worst_ms: Option<f64>,
+    pub runtime_lag_max_ms: Option<f64>,
     /// Options that other nodes depend on.
     pub options: Option<Options>,
     /// Active faults, in words; `None` if fault injection is disabled.
@@ -177,9 +177,9 @@ pub struct Finding {
     /// The node that it is about, if it is about one.
     pub node: Option<NodeName>,
     /// What was found.
-    pub what: String,
+    pub message: String,
     /// What to do next.
-    pub next: String,
+    pub action: String,
 }
 
 impl Severity {
@@ -189,7 +189,7 @@ impl Severity {
         what: impl Into<String>,
         next: impl Into<String>,
     ) -> Finding {
-        Finding { severity: self, code, node: None, what: what.into(), next: next.into() }
+        Finding { severity: self, code, node: None, message: what.into(), action: next.into() }
     }
 }
 
@@ -283,7 +283,7 @@ fn availability(
     if responding < quorum {
         let missing = quorum.saturating_sub(responding);
         return Severity::Critical.finding(
-            "no_majority",
+            "no_quorum",
             format!("no writes: {responding} of {all} voters respond, and a majority is {quorum}"),
             format!(
                 "start at least {missing} of the missing nodes, each with its old disk. If they \
@@ -299,7 +299,11 @@ fn availability(
     let is_fenced = |it: &MemberReport| it.verified_report(cluster).is_some_and(|it| it.fenced);
     if members.iter().any(|it| it.member.name == *leader && is_fenced(it)) {
         let what = format!("no reads or writes: {leader} leads, and its state has diverged");
-        return Severity::Critical.finding("no_writes", what, "follow the finding for that node");
+        return Severity::Critical.finding(
+            "not_writable",
+            what,
+            "follow the finding for that node",
+        );
     }
     let is_full = |report: &Report| report.state_full && report.role == "leader";
     if members
@@ -407,7 +411,7 @@ fn no_writes(leader: &NodeName, health: &ClusterHealth) -> Finding {
     };
     let next = "follow the findings for the individual nodes; writes resume automatically when \
                 a majority is healthy";
-    Severity::Critical.finding("no_writes", what, next)
+    Severity::Critical.finding("not_writable", what, next)
 }
 
 /// How many failures a working cluster can tolerate.
@@ -415,7 +419,7 @@ fn fault_tolerance(health: &ClusterHealth) -> Finding {
     let (all, well, quorum) = (health.voters.len(), health.healthy_voters, health.quorum);
     match health.failure_tolerance() {
         0 if all == 1 => Severity::Warning.finding(
-            "alone",
+            "single_voter",
             "there is only one voter; if it fails, the cluster stops",
             "start two more nodes, each with --join and the URL of this node, and with --advertise \
              and its own URL",
@@ -470,7 +474,7 @@ fn versions(input: &DiagnosisInput<'_>) -> Option<Finding> {
     versions.dedup();
     (versions.len() > 1).then(|| {
         Severity::Warning.finding(
-            "versions",
+            "version_skew",
             format!("the nodes run different versions: {}", versions.join(", ")),
             "finish the upgrade: one node at a time, the leader last",
         )
@@ -501,9 +505,9 @@ mod tests {
             clock_unix_ms: Some(7),
             disk_size_bytes: Some(100 << 30),
             disk_free_bytes: Some(50 << 30),
-            sync_usual_ms: Some(1.0),
-            runtime_late_p95_ms: Some(1.0),
-            runtime_late_worst_ms: Some(1.0),
+            fsync_p50_ms: Some(1.0),
+            runtime_lag_p95_ms: Some(1.0),
+            runtime_lag_max_ms: Some(1.0),
             ..Report::default()
         };
         let name: NodeName = name.parse().unwrap();
@@ -542,7 +546,7 @@ mod tests {
 
     fn diagnosis(members: &[MemberReport]) -> Diagnosis {
         let found = diagnose(CLUSTER, Some(&name("n1")), members);
-        assert!(found.findings.iter().all(|finding| !finding.next.is_empty()), "DX1: {found:?}");
+        assert!(found.findings.iter().all(|finding| !finding.action.is_empty()), "DX1: {found:?}");
         found
     }
 
@@ -585,37 +589,37 @@ mod tests {
                 Options { body_max_bytes, heartbeat_interval_ms, election_timeout_min_ms, ..usual };
             members[1].report.as_mut().unwrap().options = Some(other);
             let found = diagnosis(&members).findings;
-            found.into_iter().map(|finding| (finding.code, finding.what)).collect::<Vec<_>>()
+            found.into_iter().map(|finding| (finding.code, finding.message)).collect::<Vec<_>>()
         };
         let well = "fault_tolerance";
         assert_eq!(summarize(1000, 20, 150).iter().map(|it| it.0).collect::<Vec<_>>(), [well]);
         let large = &summarize(8000, 50, 500)[0];
-        assert_eq!(large.0, "body_limits");
+        assert_eq!(large.0, "body_limit_mismatch");
         assert!(large.1.starts_with("n2 accepts bodies of up to 8000 bytes from clients, n"));
         let slow = &summarize(1000, 250, 2000)[0];
-        assert_eq!(slow.0, "times");
+        assert_eq!(slow.0, "timeout_mismatch");
         assert!(slow.1.starts_with("n2 sends heartbeats every 250 ms when it leads, but n"));
         assert_eq!(
             summarize(1000, 10, 100)[0].0,
-            "times",
+            "timeout_mismatch",
             "n2 waits too short a time for the others"
         );
         let mut members = three();
         for (member_report, limit) in members.iter_mut().zip(["7", "7", "9"]) {
             let options = member_report.report.as_mut().unwrap().options.get_or_insert_default();
             options.election_timeout_min_ms = 500;
-            options.of_leader = [("memory_max_bytes".to_owned(), limit.to_owned())].into();
+            options.leader_options = [("memory_max_bytes".to_owned(), limit.to_owned())].into();
         }
         let found = diagnosis(&members).findings;
-        assert_eq!(found[0].what, "memory_max_bytes is 7 at n1, but 9 at n3");
+        assert_eq!(found[0].message, "memory_max_bytes is 7 at n1, but 9 at n3");
     }
 
     #[test]
     fn before_bootstrap_the_doctor_reports_what_is_missing_and_suggests_no_backup() {
         let found = not_bootstrapped("n3 at http://n3:5000 has no identity yet");
         assert_eq!(summarize(&found.findings), [("not_bootstrapped", Severity::Critical)]);
-        assert!(found.findings[0].what.ends_with("n3 at http://n3:5000 has no identity yet"));
-        assert!(!found.findings[0].next.contains("backup"));
+        assert!(found.findings[0].message.ends_with("n3 at http://n3:5000 has no identity yet"));
+        assert!(!found.findings[0].action.contains("backup"));
     }
 
     #[test]
@@ -627,7 +631,7 @@ mod tests {
     fn two_healthy_voters_need_a_third_and_no_repair() {
         let found = diagnosis(&three()[..2]);
         assert_eq!(summarize(&found.findings)[0], UNSAFE_NOW);
-        assert_eq!(found.findings[0].next, "add one more voter to tolerate one failure");
+        assert_eq!(found.findings[0].action, "add one more voter to tolerate one failure");
     }
 
     #[test]
@@ -643,7 +647,7 @@ mod tests {
         lose(&mut members[2]);
         let found = diagnose(CLUSTER, None, &members).findings;
         assert_eq!(summarize(&found), [("no_leader", Severity::Critical), lost, lost]);
-        assert!(found[0].next.starts_with("copy every data directory before"), "{found:?}");
+        assert!(found[0].action.starts_with("copy every data directory before"), "{found:?}");
     }
 
     #[test]
@@ -653,16 +657,16 @@ mod tests {
         members[1].report = silent();
         let found = diagnose(CLUSTER, None, &members).findings;
         assert_eq!(summarize(&found)[0], ("no_leader", Severity::Critical));
-        assert!(found[0].next.starts_with("start the missing nodes"), "{found:?}");
+        assert!(found[0].action.starts_with("start the missing nodes"), "{found:?}");
     }
 
     #[test]
     fn an_unreachable_node_leaves_no_fault_tolerance_and_two_stop_writes_dx2() {
         let mut members = three();
         members[2].report = silent();
-        assert_eq!(codes(&members), [UNSAFE_NOW, ("silent", Severity::Warning)]);
+        assert_eq!(codes(&members), [UNSAFE_NOW, ("unreachable", Severity::Warning)]);
         members[1].report = silent();
-        assert_eq!(codes(&members)[0], ("no_majority", Severity::Critical));
+        assert_eq!(codes(&members)[0], ("no_quorum", Severity::Critical));
     }
 
     #[test]
@@ -671,10 +675,10 @@ mod tests {
         for silence in [None, Some(Duration::from_secs(9))] {
             let seen = members[2].leader_view.as_mut().unwrap();
             (seen.liveness, seen.since_last_contact) = (Liveness::Suspect, silence);
-            assert_eq!(codes(&members), [UNSAFE_NOW, ("unheard", Severity::Warning)]);
+            assert_eq!(codes(&members), [UNSAFE_NOW, ("not_replicating", Severity::Warning)]);
         }
         let unheard = diagnosis(&members).findings.pop().unwrap();
-        assert!(unheard.what.contains("has acknowledged nothing to the leader for 9000 ms"));
+        assert!(unheard.message.contains("has acknowledged nothing to the leader for 9000 ms"));
     }
 
     #[test]
@@ -701,7 +705,7 @@ mod tests {
         for member_report in &mut members[1..] {
             member_report.report.as_mut().unwrap().cluster_id = None;
         }
-        assert_eq!(codes(&members)[0], ("no_majority", Severity::Critical));
+        assert_eq!(codes(&members)[0], ("no_quorum", Severity::Critical));
     }
 
     #[test]
@@ -727,7 +731,7 @@ mod tests {
         rejoined.report.as_mut().unwrap().raft_id = Some(4);
         members[2].report = rejoined.report.clone();
         members.push(rejoined);
-        assert_eq!(codes(&members), [UNSAFE_NOW, ("rejoins", Severity::Warning)]);
+        assert_eq!(codes(&members), [UNSAFE_NOW, ("rejoining", Severity::Warning)]);
     }
 
     #[test]
@@ -737,16 +741,16 @@ mod tests {
             (member_report.report, member_report.has_secret_mismatch) = (silent(), true);
         }
         let found = diagnose(CLUSTER, None, &members).findings;
-        assert_eq!(found[0].code, "other_secret");
+        assert_eq!(found[0].code, "secret_mismatch");
         assert!(
-            found.iter().all(|one| !one.next.contains("restore") && !one.next.contains("disk"))
+            found.iter().all(|one| !one.action.contains("restore") && !one.action.contains("disk"))
         );
     }
 
     #[test]
     fn without_a_majority_nobody_is_told_to_empty_a_directory_or_to_remove_a_member_dx3() {
         let advice = |found: &Diagnosis| {
-            let texts: Vec<_> = found.findings.iter().map(|one| one.next.as_str()).collect();
+            let texts: Vec<_> = found.findings.iter().map(|one| one.action.as_str()).collect();
             texts.join("\n")
         };
         let mut members = three();
@@ -771,7 +775,7 @@ mod tests {
         for lost in &mut members[2..] {
             lost.report = silent();
         }
-        let next = &diagnosis(&members).findings[0].next;
+        let next = &diagnosis(&members).findings[0].action;
         let backup = "`bitacora backup state.bitacora --stale --url http://n2:5000`";
         assert!(next.contains(backup), "{next}");
         let restore =
@@ -787,18 +791,18 @@ mod tests {
             change(&mut members[2]);
             let found = diagnosis(&members).findings;
             assert!(summarize(&found).contains(&UNSAFE_NOW), "{found:?}");
-            found.into_iter().find(|finding| finding.code == "behind").unwrap().what
+            found.into_iter().find(|finding| finding.code == "lagging").unwrap().message
         };
-        let disk = cause(&|one| one.report.as_mut().unwrap().sync_usual_ms = Some(50.0));
+        let disk = cause(&|one| one.report.as_mut().unwrap().fsync_p50_ms = Some(50.0));
         assert!(disk.contains("the disk is slow"), "{disk}");
-        let cpu = cause(&|one| one.report.as_mut().unwrap().runtime_late_p95_ms = Some(50.0));
+        let cpu = cause(&|one| one.report.as_mut().unwrap().runtime_lag_p95_ms = Some(50.0));
         assert!(cpu.contains("too little CPU"), "{cpu}");
         let network = cause(&|one| one.round_trip = Duration::from_millis(100));
         assert!(network.contains("the network is slow: a round trip takes 99 ms"), "{network}");
         assert!(cause(&|_| ()).contains("the bandwidth was not measured"));
-        let unmeasured = cause(&|one| one.report.as_mut().unwrap().sync_usual_ms = None);
+        let unmeasured = cause(&|one| one.report.as_mut().unwrap().fsync_p50_ms = None);
         assert!(unmeasured.contains("the cause is unknown"), "{unmeasured}");
-        let hung = cause(&|one| one.report.as_mut().unwrap().sync_pending_ms = Some(9e3));
+        let hung = cause(&|one| one.report.as_mut().unwrap().fsync_pending_ms = Some(9e3));
         assert!(hung.contains("the disk is slow"), "{hung}");
     }
 
@@ -812,7 +816,7 @@ mod tests {
             members[2].report.as_mut().unwrap().snapshot = Some(snapshot);
             let found = diagnosis(&members).findings;
             assert_eq!(summarize(&found), [UNSAFE_NOW, ("snapshot", Severity::Warning)]);
-            found[1].what.clone()
+            found[1].message.clone()
         };
         assert!(what(1 << 30, 0).ends_with("a snapshot: 1024 of 4096 MiB have arrived"));
         assert!(what(4 << 30, 3 << 30).ends_with("a snapshot: 3072 of 4096 MiB are decoded"));
@@ -832,7 +836,7 @@ mod tests {
         assert_eq!(summarize(&one.findings), [("disk_full", Severity::Critical), UNSAFE_NOW]);
         for stopped in [full(&[1, 2]), full(&[0])] {
             assert_eq!((stopped.accepts_writes, stopped.fault_tolerance), (false, None));
-            assert_eq!(stopped.findings[0].code, "no_writes");
+            assert_eq!(stopped.findings[0].code, "not_writable");
         }
     }
 
@@ -845,18 +849,26 @@ mod tests {
                 said.disk_free_bytes = Some(free << 30);
             })
         };
-        assert!(space(100, 9).contains(&warned("disk_space")));
-        assert!(!space(250, 24).contains(&warned("disk_space")), "a share of a large disk is much");
-        assert!(with_report(|said| said.sync_usual_ms = Some(50.0)).contains(&warned("slow_disk")));
-        assert!(with_report(|said| said.runtime_late_p95_ms = Some(50.0)).contains(&warned("cpu")));
-        let once = with_report(|said| said.runtime_late_worst_ms = Some(1_000.0));
-        assert!(!once.contains(&warned("cpu")), "one late timer is no lack of CPU");
-        assert!(with(|one| one.clock_ahead_ms = Some(-1_500)).contains(&warned("clock")));
-        assert!(!with(|one| one.clock_ahead_ms = Some(900)).contains(&warned("clock")));
+        assert!(space(100, 9).contains(&warned("low_disk_space")));
         assert!(
-            with_report(|said| said.version = "1.1.0".to_owned()).contains(&warned("versions"))
+            !space(250, 24).contains(&warned("low_disk_space")),
+            "a share of a large disk is much"
         );
-        assert!(with_report(|said| said.clock_unix_ms = None).contains(&warned("unexamined")));
+        assert!(with_report(|said| said.fsync_p50_ms = Some(50.0)).contains(&warned("slow_disk")));
+        assert!(
+            with_report(|said| said.runtime_lag_p95_ms = Some(50.0))
+                .contains(&warned("cpu_starvation"))
+        );
+        let once = with_report(|said| said.runtime_lag_max_ms = Some(1_000.0));
+        assert!(!once.contains(&warned("cpu_starvation")), "one late timer is no lack of CPU");
+        assert!(with(|one| one.clock_ahead_ms = Some(-1_500)).contains(&warned("clock_skew")));
+        assert!(!with(|one| one.clock_ahead_ms = Some(900)).contains(&warned("clock_skew")));
+        assert!(
+            with_report(|said| said.version = "1.1.0".to_owned()).contains(&warned("version_skew"))
+        );
+        assert!(
+            with_report(|said| said.clock_unix_ms = None).contains(&warned("missing_measurement"))
+        );
         let lab = with_report(|said| said.faults = Some(Vec::new()));
         assert!(lab.contains(&("fault_injection", Severity::Note)), "{lab:?}");
     }
@@ -866,8 +878,8 @@ mod tests {
         let mut members = three();
         members[2].report.as_mut().unwrap().faults = Some(vec!["disconnect".to_owned()]);
         let found = diagnosis(&members).findings;
-        let fault = found.into_iter().find(|finding| finding.code == "fault").unwrap();
-        assert!(fault.next.contains("bitacora fault heal n3 (DELETE http://n3:5000/v1/faults)"));
+        let fault = found.into_iter().find(|finding| finding.code == "fault_active").unwrap();
+        assert!(fault.action.contains("bitacora fault heal n3 (DELETE http://n3:5000/v1/faults)"));
     }
 
     #[test]
@@ -875,7 +887,7 @@ mod tests {
         let found = diagnose(CLUSTER, None, &["n1", "n2", "n3", "n4"].map(member_report));
         assert_eq!(summarize(&found.findings), [("no_leader", Severity::Critical)]);
         assert_eq!((found.status, found.fault_tolerance), (Severity::Critical, None));
-        assert_eq!(codes(&[member_report("n1")]), [("alone", Severity::Warning)]);
+        assert_eq!(codes(&[member_report("n1")]), [("single_voter", Severity::Warning)]);
     }
 
     #[test]
@@ -884,9 +896,9 @@ mod tests {
         assert_eq!(four.status, Severity::Ok);
         let even = &four.findings[0];
         assert_eq!((even.code, even.severity), ("even_voters", Severity::Note));
-        assert_eq!(even.what, "4 voters survive 1 failure, as 3 do");
+        assert_eq!(even.message, "4 voters survive 1 failure, as 3 do");
         let two = diagnosis(&["n1", "n2"].map(member_report)).findings;
         let even = two.iter().find(|finding| finding.code == "even_voters").unwrap();
-        assert_eq!(even.what, "2 voters survive 0 failures, as 1 does");
+        assert_eq!(even.message, "2 voters survive 0 failures, as 1 does");
     }
 }

@@ -82,44 +82,44 @@ error_codes! {
     BadParameter = 400 "bad_parameter" "A parameter is not valid";
     BadPeerMessage = 400 "bad_peer_message" "The message between nodes is not valid";
     BadRequest = 400 "bad_request" "The request cannot be read";
-    BodyEncoded = 415 "body_encoded" "The body must not be compressed";
     BodyTimeout = 408 "body_timeout" "The body did not arrive in time";
     BodyTooLarge = 413 "body_too_large" "The body is too large";
     ChangeInProgress = 409 "change_in_progress" "Another change is in progress";
     ChangeRefused = 409 "change_refused" "The change is refused";
-    ChangesForgotten = 410 "changes_forgotten" "The changes since this index are no longer kept";
+    Compacted = 410 "compacted" "The changes since this index are no longer kept";
     CrossOrigin = 403 "cross_origin" "A web page of another origin may not do this";
     DiskFull = 507 "disk_full" "Not enough disk space";
     FaultsDisabled = 403 "faults_disabled" "Fault injection is disabled";
+    IdempotencyKeyReused = 422 "idempotency_key_reused" "The Idempotency-Key belongs to another write";
     Internal = 500 "internal" "Internal error";
     KeyNotFound = 404 "key_not_found" "There is no such key";
     KeyTooLarge = 413 "key_too_large" "The key is too large";
     LeaseNotFound = 404 "lease_not_found" "There is no such lease";
-    LockTaken = 409 "lock_taken" "Other clients have the lock";
+    LockHeld = 409 "lock_held" "Other clients have the lock";
     LogTrimmed = 410 "log_trimmed" "The log no longer has this index";
+    MemberNotFound = 404 "member_not_found" "There is no such member";
     MethodNotAllowed = 405 "method_not_allowed" "The route does not support this method";
     NoLeader = 503 "no_leader" "No leader";
     NoQuorum = 503 "no_quorum" "No majority";
-    NoSuchMember = 404 "no_such_member" "There is no such member";
-    NoSuchRoute = 404 "no_such_route" "There is no such route";
-    NotAllowed = 403 "not_allowed" "The token does not allow this";
     NotAnObject = 400 "not_an_object" "The body is not a JSON object";
     NotFollower = 403 "not_follower" "This node is the leader";
     NotLeader = 307 "not_leader" "Another node leads";
     NotReady = 503 "not_ready" "This node is not ready";
     NotUpgraded = 503 "not_upgraded" "Not all nodes support this request";
-    OtherWrite = 422 "other_write" "The Idempotency-Key belongs to another write";
     Overloaded = 503 "overloaded" "The node is overloaded";
+    PermissionDenied = 403 "permission_denied" "The token does not allow this";
     PreconditionFailed = 412 "precondition_failed" "The precondition does not hold";
+    RouteNotFound = 404 "route_not_found" "There is no such route";
     ShuttingDown = 503 "shutting_down" "This node is shutting down";
     StateFull = 507 "state_full" "The state is full";
     Timeout = 504 "timeout" "No response in time";
-    TlsNeeded = 400 "tls_needed" "This node requires TLS";
+    TlsRequired = 400 "tls_required" "This node requires TLS";
     TokenExists = 409 "token_exists" "There is a token with this name";
-    TokenNeeded = 401 "token_needed" "A valid token is needed";
     TokenNotFound = 404 "token_not_found" "There is no such token";
     TxnFailed = 409 "txn_failed" "The transaction failed";
+    Unauthenticated = 401 "unauthenticated" "A valid token is needed";
     UnknownHost = 421 "unknown_host" "The node does not know this host name";
+    UnsupportedEncoding = 415 "unsupported_encoding" "The body must not be compressed";
     ValueTooLarge = 413 "value_too_large" "The value is too large";
     WriteCancelled = 409 "write_cancelled" "The write was cancelled";
     WriteNotFound = 404 "write_not_found" "No such write is known";
@@ -176,7 +176,7 @@ pub enum StoreError {
     #[error("{0}. Nothing was written")]
     TxnFailed(TxnError),
     #[error("{0}")]
-    NotAllowed(Denied),
+    PermissionDenied(Denied),
     #[error("there is no token {0}; `bitacora token list` shows all")]
     NoSuchToken(TokenName),
     #[error(
@@ -257,7 +257,7 @@ pub enum StoreError {
          your position in the queue",
         .holder.to_string_lossy()
     )]
-    LockTaken { holder: Key },
+    LockHeld { holder: Key },
     #[error("there is no such key")]
     KeyNotFound,
     #[error(
@@ -269,7 +269,7 @@ pub enum StoreError {
         "the changes before index {first} are no longer kept. Read at a later index, or the \
          current keys; a watch with state=true sends them first. Older values are only in backups"
     )]
-    ChangesForgotten { first: Index },
+    Compacted { first: Index },
     /// A bug or a failing disk.
     #[error("internal error: {reason}. Check this node's log output")]
     Internal { reason: String },
@@ -331,7 +331,7 @@ impl From<ProposeError> for StoreError {
 
 impl From<HistoryCompacted> for StoreError {
     fn from(HistoryCompacted { complete_from: first }: HistoryCompacted) -> Self {
-        Self::ChangesForgotten { first }
+        Self::Compacted { first }
     }
 }
 
@@ -357,12 +357,12 @@ impl StoreError {
                 (ErrorCode::KeyNotFound, NotApplied, None)
             }
             Self::TxnFailed(_) => (ErrorCode::TxnFailed, NotApplied, None),
-            Self::NotAllowed(Denied::ExpiredOrRevoked) => {
-                (ErrorCode::TokenNeeded, NotApplied, None)
+            Self::PermissionDenied(Denied::ExpiredOrRevoked) => {
+                (ErrorCode::Unauthenticated, NotApplied, None)
             }
-            Self::NotAllowed(_) => (ErrorCode::NotAllowed, NotApplied, None),
+            Self::PermissionDenied(_) => (ErrorCode::PermissionDenied, NotApplied, None),
             Self::NoSuchToken(_) => (ErrorCode::TokenNotFound, NotApplied, None),
-            Self::WriteIdConflict => (ErrorCode::OtherWrite, NotApplied, None),
+            Self::WriteIdConflict => (ErrorCode::IdempotencyKeyReused, NotApplied, None),
             Self::WriteCancelled => (ErrorCode::WriteCancelled, NotApplied, None),
             Self::Stale { .. } => (ErrorCode::NotReady, NotApplied, None),
             Self::Lagging { .. } | Self::Diverged | Self::Disputed => {
@@ -370,9 +370,9 @@ impl StoreError {
             }
             Self::BadAcks { .. } => (ErrorCode::BadAcks, NotApplied, None),
             Self::PreconditionFailed { .. } => (ErrorCode::PreconditionFailed, NotApplied, None),
-            Self::LockTaken { .. } => (ErrorCode::LockTaken, NotApplied, None),
+            Self::LockHeld { .. } => (ErrorCode::LockHeld, NotApplied, None),
             Self::LogTrimmed { .. } => (ErrorCode::LogTrimmed, NotApplied, None),
-            Self::ChangesForgotten { .. } => (ErrorCode::ChangesForgotten, NotApplied, None),
+            Self::Compacted { .. } => (ErrorCode::Compacted, NotApplied, None),
             Self::ReadTimeout { .. } | Self::Behind { .. } => {
                 (ErrorCode::Timeout, NotApplied, None)
             }

@@ -329,7 +329,7 @@ impl Store {
     /// [`Store::confirm_leadership`].
     ///
     /// # Errors
-    /// [`StoreError::NoSuchLease`] if it has expired or was revoked, [`StoreError::NotAllowed`],
+    /// [`StoreError::NoSuchLease`] if it has expired or was revoked, [`StoreError::PermissionDenied`],
     /// [`StoreError::NotLeader`].
     pub fn keep_alive(
         &self,

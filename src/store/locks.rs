@@ -126,7 +126,7 @@ impl Store {
     /// alive meanwhile. Call this on the leader.
     ///
     /// # Errors
-    /// [`StoreError::LockTaken`] if others had the lock when the queue was last read.
+    /// [`StoreError::LockHeld`] if others had the lock when the queue was last read.
     pub async fn wait_for_lock(
         &self,
         request: &LockRequest,
@@ -144,7 +144,7 @@ impl Store {
                     if is_busy { self.lock_queue(request.name.as_bytes())? } else { Vec::new() };
                 return Err(match queue_position(&lock_queue, &own) {
                     Some(queue_position) if queue_position >= request.slots => {
-                        StoreError::LockTaken { holder: lock_queue.swap_remove(0).0 }
+                        StoreError::LockHeld { holder: lock_queue.swap_remove(0).0 }
                     }
                     _ => error,
                 });
@@ -164,7 +164,7 @@ impl Store {
             let holder = lock_queue.swap_remove(0).0;
             let now = Instant::now();
             if now + RESPONSE_MARGIN >= deadline {
-                return Err(StoreError::LockTaken { holder });
+                return Err(StoreError::LockHeld { holder });
             }
             let next_poll = (deadline - RESPONSE_MARGIN).min(now + POLL_INTERVAL);
             // All branches are cancel-safe. A new leader must learn that this client still waits.

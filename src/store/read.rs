@@ -253,7 +253,7 @@ impl Store {
     /// Lists keys in order. Call [`Store::read_barrier`] first.
     ///
     /// # Errors
-    /// [`StoreError::ChangesForgotten`].
+    /// [`StoreError::Compacted`].
     pub fn list(
         &self,
         query: &ListQuery,
@@ -273,7 +273,7 @@ impl Store {
     /// An index at which the keys were as at this time. Call [`Store::read_barrier`] first.
     ///
     /// # Errors
-    /// [`StoreError::ChangesForgotten`].
+    /// [`StoreError::Compacted`].
     pub fn index_at(&self, unix_ms: u64) -> Result<Index, StoreError> {
         Ok(self.with_state(|state| state.index_at(unix_ms))?)
     }
@@ -342,7 +342,7 @@ impl Store {
     /// empty list does not mean that there are no more.
     ///
     /// # Errors
-    /// [`StoreError::ChangesForgotten`].
+    /// [`StoreError::Compacted`].
     pub fn changes(
         &self,
         from: Index,

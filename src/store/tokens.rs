@@ -48,8 +48,8 @@ impl Store {
         };
         match state.token(principal.token) {
             Some(token) if state.may_use_lease(token, lease) => Ok(()),
-            Some(_) => Err(StoreError::NotAllowed(Denied::Lease(lease))),
-            None => Err(StoreError::NotAllowed(Denied::ExpiredOrRevoked)),
+            Some(_) => Err(StoreError::PermissionDenied(Denied::Lease(lease))),
+            None => Err(StoreError::PermissionDenied(Denied::ExpiredOrRevoked)),
         }
     }
 
@@ -102,7 +102,7 @@ impl Store {
         let committed = committed.unwrap_or_else(|_| Err(ProposeError::timeout()))?;
         match committed.outcome {
             Outcome::Token(outcome) => Ok((committed.position.index, outcome)),
-            Outcome::Denied(reason) => Err(StoreError::NotAllowed(reason)),
+            Outcome::Denied(reason) => Err(StoreError::PermissionDenied(reason)),
             other => Err(StoreError::Internal { reason: format!("unexpected outcome {other:?}") }),
         }
     }

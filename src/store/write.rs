@@ -97,7 +97,7 @@ pub fn rejection_error(outcome: &Outcome) -> Option<StoreError> {
         Outcome::TxnFailed(reason) => Some(StoreError::TxnFailed(reason.clone())),
         Outcome::WriteIdConflict => Some(StoreError::WriteIdConflict),
         Outcome::Cancelled => Some(StoreError::WriteCancelled),
-        Outcome::Denied(reason) => Some(StoreError::NotAllowed(reason.clone())),
+        Outcome::Denied(reason) => Some(StoreError::PermissionDenied(reason.clone())),
         _ => None,
     }
 }
@@ -199,7 +199,7 @@ impl Store {
     /// Refuses what the token of the client does not allow. The state checks this again.
     ///
     /// # Errors
-    /// [`StoreError::NotAllowed`].
+    /// [`StoreError::PermissionDenied`].
     pub fn check_rights(
         &self,
         principal: Option<&Principal>,
@@ -214,7 +214,7 @@ impl Store {
             .consensus
             .raft
             .with_state(|state| state.denial_reason(principal.token, command));
-        denied.map_or(Ok(()), |denied| Err(StoreError::NotAllowed(denied)))
+        denied.map_or(Ok(()), |denied| Err(StoreError::PermissionDenied(denied)))
     }
 
     /// See [`OutcomeCapture`].

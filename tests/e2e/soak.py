@@ -194,7 +194,7 @@ class Counter(Session):
         }
         text = self.http("POST", "/v1/txn", txn, **{"Idempotency-Key": f"add-{self.total}"})
         found = json.loads(text)["results"][0]
-        assert found in ({"value": self.total}, {"forgotten": True}), f"{found} after {self.total}"
+        assert found in ({"value": self.total}, {"evicted": True}), f"{found} after {self.total}"
 
 
 class Reader(Session):

@@ -754,7 +754,7 @@ def stop_leader(stack, writer):
     )
     assert code == "0", f"{gone} exited with {code}"
     logs = stack.compose("logs", "--no-color", gone)
-    transferred = 'event="hand_over"' in logs and 'event="transfer_failed"' not in logs
+    transferred = 'event="leadership_transfer"' in logs and 'event="transfer_failed"' not in logs
     assert transferred, f"{gone} did not transfer its leadership"
     check_failover(writer, gone, term)
     wait_for_alert(gone, {"BitacoraReplicationStalled", "BitacoraMemberDown"})
@@ -848,7 +848,7 @@ def test_secure_stack_requires_tls_and_tokens(stack, tmp_path):
     admin = stack.output("node1", "secret", "admin-token")
     for node, url in NODES.items():
         status, _, body = get(url + path)
-        assert status == 400 and json.loads(body)["code"] == "tls_needed", (
+        assert status == 400 and json.loads(body)["code"] == "tls_required", (
             f"{node} without TLS: {status} {body}"
         )
         url = url.replace("http://", "https://")

@@ -200,7 +200,7 @@ class Installation:
         assert acknowledged <= set(re.findall(r"\bw/\d+", self.sh("b list w/")))
 
     @contextlib.contextmanager
-    def under_writes(self, may_fail=False):
+    def under_writes(self, fault_tolerance=False):
         self.wait_for_writes()
         first, started = len(self.writes()), time.monotonic()
         yield
@@ -209,7 +209,7 @@ class Installation:
         failed = [line for line in writes[first:] if not line.startswith("ok")]
         elapsed_s = time.monotonic() - started
         logging.info("%d of %d writes failed in %d s", len(failed), len(writes) - first, elapsed_s)
-        assert may_fail or not failed
+        assert fault_tolerance or not failed
         self.assert_stored(writes)
 
 
@@ -327,7 +327,7 @@ def test_failover_needs_no_dns(installed):
         for machine in machines:
             cluster.sh(f"on {machine} iptables -t raw {action} PREROUTING -d 10.96.0.10 -j DROP")
 
-    with installed.under_writes(may_fail=True):
+    with installed.under_writes(fault_tolerance=True):
         block_dns("-I")
         try:
             cluster.sh(f"on {machines[1]} pkill -KILL -f '^/usr/local/bin/bitacora serve'")
@@ -341,7 +341,7 @@ def test_failover_needs_no_dns(installed):
 def test_power_off_a_machine(installed):
     cluster, machine = installed.cluster, installed.machine("bitacora-2")
     installed.sh("b cluster transfer bitacora-2")
-    with installed.under_writes(may_fail=True):
+    with installed.under_writes(fault_tolerance=True):
         cluster.sh(f"power-off {machine}")
         installed.sh("b put --timeout 10s without machine")
         installed.wait(f"kubectl get node {machine} | grep -q NotReady")

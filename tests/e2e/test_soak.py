@@ -46,7 +46,7 @@ class Operator:
         if any(node.request("/readyz")[0] != 200 for node in self.cluster.nodes):
             return False
         diagnosis = self.cluster.call("GET", "/v1/cluster/doctor")
-        return diagnosis["may_fail"] == 1 and len(diagnosis["nodes"]) == 3
+        return diagnosis["fault_tolerance"] == 1 and len(diagnosis["nodes"]) == 3
 
     def run(self, chance: random.Random) -> None:
         events = [self.restart, self.crash, self.stay_away, self.hang, self.lose_disk, self.back_up]

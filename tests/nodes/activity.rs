@@ -43,7 +43,7 @@ fn activity_reports_write_timings_and_election_votes() {
         let nodes = member_activity(&cluster.nodes[follower]);
         let is_match = |write: &&Json| write["index"] == receipt["index"];
         let write = array_items(&nodes[leader]["activity"]["writes"]).find(is_match)?.clone();
-        nodes.iter().all(|node| node["why_not"].is_null()).then_some((write, nodes))
+        nodes.iter().all(|node| node["error"].is_null()).then_some((write, nodes))
     });
     for (at, node) in nodes.iter().enumerate() {
         let ack = &write["acks"][at];
@@ -54,8 +54,8 @@ fn activity_reports_write_timings_and_election_votes() {
     }
 
     let view = &nodes[leader]["activity"]["view"];
-    assert_eq!(view["takes_writes"], true, "{view}");
-    assert!(array_items(&view["members"]).all(|member| member["counts"] == true), "{view}");
+    assert_eq!(view["writable"], true, "{view}");
+    assert!(array_items(&view["members"]).all(|member| member["healthy"] == true), "{view}");
 
     cluster.nodes[leader].kill();
     eventually("a new leader shows the vote that it got", WAIT_TIMEOUT, || {
@@ -66,7 +66,7 @@ fn activity_reports_write_timings_and_election_votes() {
         let is_new = |vote: &&Json| vote["term"].as_u64() > receipt["term"].as_u64();
         let vote = array_items(&new["votes"]).filter(is_new).find(is_won)?;
         assert_ne!(vote["voter"], nodes[leader]["name"], "a dead node has voted");
-        nodes[leader]["why_not"].is_string().then_some(())
+        nodes[leader]["error"].is_string().then_some(())
     });
 }
 
@@ -88,7 +88,7 @@ fn a_node_injects_lists_and_clears_a_fault_on_a_disconnected_peer() {
     }
     gateway.send(&delete("/v1/faults?node=node3&timeout=30s")).expect_status(200);
     assert_eq!(other.heartbeat()["faults"], json!([]));
-    assert_eq!(gateway.send(&post("/v1/faults?node=node9", fault)).code(), "no_such_member");
+    assert_eq!(gateway.send(&post("/v1/faults?node=node9", fault)).code(), "member_not_found");
 }
 
 #[test]

@@ -329,7 +329,7 @@ fn a_compressed_body_is_refused_on_every_route_that_reads_one() {
         for request in requests {
             for coding in ["gzip", "br", "identity, gzip"] {
                 let request = request.clone().header("Content-Encoding", coding);
-                assert_write_refused(cluster, &request, 415, "body_encoded");
+                assert_write_refused(cluster, &request, 415, "unsupported_encoding");
             }
         }
     });
@@ -541,8 +541,8 @@ fn a_wrong_method_gets_405_with_allow_and_an_unknown_route_gets_404() {
         }
         for path in unknown {
             for node in &cluster.nodes {
-                assert_problem(&node.send(&get(path)), 404, "no_such_route");
-                assert_problem(&node.send(&post(path, "{}")), 404, "no_such_route");
+                assert_problem(&node.send(&get(path)), 404, "route_not_found");
+                assert_problem(&node.send(&post(path, "{}")), 404, "route_not_found");
             }
         }
     });

@@ -318,7 +318,7 @@ fn curl_gets_an_early_error_over_http2() {
         let mut curl = Command::new("curl");
         curl.args(["-sSk", "--noproxy", "*", "--http2", "-XPUT", "--data-binary", &body, &url]);
         let output = curl.output().unwrap();
-        assert!(String::from_utf8_lossy(&output.stdout).contains("token_needed"), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stdout).contains("unauthenticated"), "{output:?}");
     }
 }
 

@@ -256,7 +256,9 @@ fn graceful_shutdown_drains_in_flight_requests_and_exits_in_time() {
         assert_eq!(code, 0, "round {round}: {}", node.log_text());
         assert!(elapsed < Duration::from_secs(10), "round {round}: shutdown took {elapsed:?}");
         let log = node.log_text();
-        assert!(log.contains("\"event\":\"hand_over\"") && !log.contains("transfer_failed"));
+        assert!(
+            log.contains("\"event\":\"leadership_transfer\"") && !log.contains("transfer_failed")
+        );
         let next = eventually("another node accepts writes", WAIT_TIMEOUT, || {
             load.first_ack_after_term(term)
         });

@@ -171,7 +171,10 @@ fn write(port: u16, key: &str, bytes: usize, counts: &Counts) -> WriteOutcome {
         (507, "not_applied") => {
             counts.full.fetch_add(1, Ordering::Relaxed);
             assert_eq!(response.code(), "disk_full", "{response}");
-            assert!(response.field("short")[0]["missing_bytes"].as_u64() > Some(0), "{response}");
+            assert!(
+                response.field("low_space")[0]["missing_bytes"].as_u64() > Some(0),
+                "{response}"
+            );
             pause();
             WriteOutcome::NotApplied
         }
@@ -185,7 +188,7 @@ fn write(port: u16, key: &str, bytes: usize, counts: &Counts) -> WriteOutcome {
 }
 
 fn is_low_on_space(node: &Node) -> bool {
-    node.try_heartbeat().is_some_and(|beat| beat["disk"]["short"] == true)
+    node.try_heartbeat().is_some_and(|beat| beat["disk"]["low_space"] == true)
 }
 
 #[test]
@@ -278,7 +281,7 @@ fn a_follower_on_a_full_disk_refuses_entries_but_votes_and_later_catches_up() {
         (response.status == 507).then(|| {
             assert_eq!(response.outcome(), "not_applied", "{response}");
             let name = fixture.cluster.nodes[follower].name.as_str();
-            assert_eq!(response.field("short")[0]["node"], name, "{response}");
+            assert_eq!(response.field("low_space")[0]["node"], name, "{response}");
         })
     });
     fixture.cluster.nodes[leader].start();
@@ -303,7 +306,7 @@ fn a_leader_refuses_writes_only_while_both_followers_are_low_on_space() {
     let node = &fixture.cluster.nodes[leader];
     let refused = node.send(&put("/v1/kv/more", "x")).expect_status(507);
     assert_eq!(refused.outcome(), "not_applied");
-    assert_eq!(refused.field("short").as_array().unwrap().len(), 2, "{refused}");
+    assert_eq!(refused.field("low_space").as_array().unwrap().len(), 2, "{refused}");
     assert!(!is_low_on_space(node), "it is not its own disk");
     fixture.disks[followers[1]].remove_ballast();
     fixture.wait_for_event(leader, "majority_space_recovered");

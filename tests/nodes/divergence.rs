@@ -35,7 +35,7 @@ fn a_corrupt_value_enters_no_snapshot_and_a_restart_heals_a_single_node() {
     assert!(!node.is_ready());
     node.send(&get("/v1/history/account?consistency=stale")).expect_status(503);
     let doctor = node.send(&get("/v1/cluster/doctor"));
-    assert!(doctor.text().contains("state_diverged") && doctor.field("takes_writes") == false);
+    assert!(doctor.text().contains("state_diverged") && doctor.field("writable") == false);
     let alerts = || (node.metric("bitacora_state_diverged", "") > 0.0).then_some(());
     eventually("the metric shows it", WAIT_TIMEOUT, alerts);
     assert_eq!(node.stop(), 0);

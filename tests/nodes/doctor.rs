@@ -58,7 +58,7 @@ fn doctor_reports_fault_tolerance_and_missing_nodes_and_exits_by_severity() {
     assert_eq!(report["nodes"].as_array().unwrap().len(), 3);
     for node in report["nodes"].as_array().unwrap() {
         let free = &node["report"]["disk_free_bytes"];
-        assert!(node["answers"] == true && free.as_u64() > Some(0), "{node}");
+        assert!(node["reachable"] == true && free.as_u64() > Some(0), "{node}");
     }
 
     let follower = cluster.followers()[0];
@@ -66,7 +66,7 @@ fn doctor_reports_fault_tolerance_and_missing_nodes_and_exits_by_severity() {
     cluster.nodes[follower].pause();
     let (code, report, _) = eventually("doctor reports the hung node", WAIT_TIMEOUT, || {
         let result = doctor(&cluster);
-        has_finding(&result.1, "silent", Some(&name)).then_some(result)
+        has_finding(&result.1, "unreachable", Some(&name)).then_some(result)
     });
     assert_eq!((code, has_finding(&report, "no_fault_tolerance", None)), (1, true), "{report}");
     // The node that hangs takes only a part of the time that the client has.
@@ -81,9 +81,9 @@ fn doctor_reports_fault_tolerance_and_missing_nodes_and_exits_by_severity() {
     cluster.nodes[others[0]].kill();
     cluster.nodes[others[1]].kill();
     let (code, report, _) = doctor(&cluster);
-    assert_eq!((code, has_finding(&report, "no_majority", None)), (2, true), "{report}");
+    assert_eq!((code, has_finding(&report, "no_quorum", None)), (2, true), "{report}");
     for finding in report["findings"].as_array().unwrap() {
-        assert!(!finding["next"].as_str().unwrap().is_empty(), "{finding}");
+        assert!(!finding["action"].as_str().unwrap().is_empty(), "{finding}");
     }
     let dead_first = [&cluster.nodes[others[0]], &cluster.nodes[leader]];
     let (code, report, _) = run_cli(&["probe", "live"], &dead_first);
@@ -139,12 +139,12 @@ fn a_foreign_node_at_a_member_address_is_detected() {
     });
     let (_, result, _) = run_cli(&["status"], &[leader]);
     assert_eq!(
-        (&result["takes_writes"], &result["may_fail"]),
+        (&result["writable"], &result["fault_tolerance"]),
         (&true.into(), &0.into()),
         "{result}"
     );
     let member = find_node(&result, &name);
-    assert!(member["answers"] == false && member["report"]["node"] == "foreign", "{member}");
+    assert!(member["reachable"] == false && member["report"]["node"] == "foreign", "{member}");
 }
 
 #[test]
@@ -175,10 +175,10 @@ fn a_wiped_voter_is_not_reported_as_a_foreign_node() {
     assert_eq!((code, has_finding(&report, "empty_disk", Some(&name))), (1, true), "{report}");
     assert!(has_finding(&report, "no_fault_tolerance", None), "{report}");
     let member = find_node(&report, &name);
-    assert_eq!((&member["answers"], &member["lag_entries"]), (&Json::Bool(false), &Json::Null));
+    assert_eq!((&member["reachable"], &member["lag_entries"]), (&Json::Bool(false), &Json::Null));
     // The waiting node has no cluster to examine, but says what it waits for.
     let (code, report, _) = run_cli(&["doctor"], &[&cluster.nodes[at]]);
-    let what = report["findings"][0]["what"].as_str().unwrap();
+    let what = report["findings"][0]["message"].as_str().unwrap();
     assert!(code == 2 && what.contains("for a cluster"), "{report}");
 }
 
@@ -210,30 +210,35 @@ fn a_follower_that_serves_http_but_acknowledges_nothing_adds_no_fault_tolerance(
     node.send(&post("/v1/faults", cut_off)).expect_status(200);
     let (code, report) = eventually("the doctor notices", WAIT_TIMEOUT, || {
         let (code, report, _) = doctor(&cluster);
-        has_finding(&report, "unheard", Some(&node.name)).then_some((code, report))
+        has_finding(&report, "not_replicating", Some(&node.name)).then_some((code, report))
     });
     assert_eq!((code, has_finding(&report, "no_fault_tolerance", None)), (1, true), "{report}");
     let seen = find_node(&report, &node.name);
-    assert!(seen["answers"] == true && seen["acknowledges"] == false, "{seen}");
-    let fault = report["findings"].as_array().unwrap().iter().find(|one| one["code"] == "fault");
-    let next = fault.unwrap()["next"].as_str().unwrap();
+    assert!(seen["reachable"] == true && seen["replicating"] == false, "{seen}");
+    let fault =
+        report["findings"].as_array().unwrap().iter().find(|one| one["code"] == "fault_active");
+    let next = fault.unwrap()["action"].as_str().unwrap();
     assert!(next.contains(&format!("bitacora fault heal {}", node.name)), "{next}");
     // All commands and routes report the same number, because they share one rule.
-    assert_eq!(status(&cluster)["may_fail"], 0);
+    assert_eq!(status(&cluster)["fault_tolerance"], 0);
     let leader = &cluster.nodes[cluster.leader()];
     eventually("the leader no longer counts the follower", WAIT_TIMEOUT, || {
-        (leader.send(&get("/v1/cluster")).expect_status(200).field("may_fail") == 0).then_some(())
+        (leader.send(&get("/v1/cluster")).expect_status(200).field("fault_tolerance") == 0)
+            .then_some(())
     });
 
     // A node that is cut off still reports its own state, but gets no response from the others.
     let own = node.send(&get("/v1/cluster/doctor?forward=false")).expect_status(200).json();
     for one in own["nodes"].as_array().unwrap() {
-        assert_eq!(one["answers"] == true, one["name"] == *node.name, "{own}");
+        assert_eq!(one["reachable"] == true, one["name"] == *node.name, "{own}");
     }
-    assert!(has_finding(&own, "no_majority", None) && !own.to_string().contains("empty"), "{own}");
+    assert!(has_finding(&own, "no_quorum", None) && !own.to_string().contains("empty"), "{own}");
     // Of several views the leader's view counts, in any order of the nodes.
     let (_, report, _) = run_cli(&["doctor"], &[node, leader]);
-    assert_eq!((&report["asked"], report["term"].is_u64()), (&leader.name.clone().into(), true));
+    assert_eq!(
+        (&report["served_by"], report["term"].is_u64()),
+        (&leader.name.clone().into(), true)
+    );
     // The list of members names the node whose view it shows.
     let (code, report, stderr) = run_cli(&["cluster", "members"], &[node]);
     assert_eq!((code, &report["view"]), (1, &"own".into()), "{report}");
@@ -277,10 +282,12 @@ fn doctor_falls_back_to_the_heartbeat_of_an_older_version() {
         let (_, report, _) = run_cli(&["doctor"], &[leader]);
         // The node responds, but acknowledges no entries.
         let lacks_tolerance = has_finding(&report, "no_fault_tolerance", None);
-        (has_finding(&report, "unexamined", Some(&name)) && lacks_tolerance).then_some(report)
+        (has_finding(&report, "missing_measurement", Some(&name)) && lacks_tolerance)
+            .then_some(report)
     });
     assert!(
-        has_finding(&report, "versions", None) && !has_finding(&report, "silent", Some(&name)),
+        has_finding(&report, "version_skew", None)
+            && !has_finding(&report, "unreachable", Some(&name)),
         "{report}"
     );
 }

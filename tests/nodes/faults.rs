@@ -326,7 +326,7 @@ fn a_slow_disk_and_a_slow_peer_show_in_their_acknowledgements() {
     inject(slow, json!({ "kind": "slow-peer", "for": "1m", "delay": "200ms" })).expect_status(200);
     assert_eq!(active_faults(slow), ["slow-disk", "slow-peer"], "two at once");
     assert!(ack_ms() >= 400.0, "200 ms each way");
-    let ended = slow.send(&delete("/v1/faults")).expect_status(200).field("ended");
+    let ended = slow.send(&delete("/v1/faults")).expect_status(200).field("healed");
     assert_eq!(ended.as_array().unwrap().len(), 2);
     eventually("it is as fast as before", WAIT_TIMEOUT, || (ack_ms() < 400.0).then_some(()));
 }

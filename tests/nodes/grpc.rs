@@ -356,7 +356,7 @@ fn etcd_and_native_locks_exclude_each_other_across_a_failover() {
     let got: LockResponse = waits.next().unwrap();
     assert_eq!(got.key, b"jobs/1a");
     assert!(got.header.unwrap().revision >= left.revision);
-    assert_eq!(acquire_native_lock(&cluster.nodes[follower]).code(), "lock_taken");
+    assert_eq!(acquire_native_lock(&cluster.nodes[follower]).code(), "lock_held");
     client.call::<HeaderResponse>("Lock/Unlock", &unlock(&got.key)).unwrap();
     wait_for_queue_length(&mut client, 0);
     let unknown = client.call::<LockResponse>("Lock/Lock", &candidate("jobs", 9, "")).unwrap_err();

@@ -83,7 +83,7 @@ fn a_full_state_accepts_deletes_and_then_writes_again() {
         put.header("Idempotency-Key", number.to_string())
     };
     (0..16).for_each(|number| drop(node.send(&write(number)).expect_status(200)));
-    assert_eq!(node.send(&write(2)).expect_status(200).field("repeated"), true);
+    assert_eq!(node.send(&write(2)).expect_status(200).field("duplicate"), true);
     let refused = |request| {
         let response = node.send(&request).expect_status(507);
         assert_eq!(
@@ -100,8 +100,8 @@ fn a_full_state_accepts_deletes_and_then_writes_again() {
     assert_eq!((claims[0], claims[64]), (200, 507), "{claims:?}");
     let doctor = node.send(&get("/v1/cluster/doctor")).expect_status(200);
     assert_eq!(doctor.field("findings")[0]["code"], "state_full", "{doctor}");
-    assert_eq!(doctor.field("takes_writes"), false, "{doctor}");
-    assert!(node.send(&get("/v1/cluster")).expect_status(200).field("may_fail").is_null());
+    assert_eq!(doctor.field("writable"), false, "{doctor}");
+    assert!(node.send(&get("/v1/cluster")).expect_status(200).field("fault_tolerance").is_null());
     node.send(&delete("/v1/kv/0")).expect_status(200);
     node.send(&put("/v1/kv/16", "x")).expect_status(200);
 }

@@ -164,7 +164,7 @@ fn leadership_does_not_go_to_a_node_that_has_just_died() {
     });
     assert_eq!(cluster.nodes[leader].stop(), 0);
     let log = cluster.nodes[leader].log_text();
-    let to = log.lines().find(|line| line.contains("\"event\":\"hand_over\"")).unwrap();
+    let to = log.lines().find(|line| line.contains("\"event\":\"leadership_transfer\"")).unwrap();
     assert!(to.contains(&format!("\"peer\":\"{alive}\"")), "{to}");
 }
 
@@ -291,7 +291,9 @@ fn a_voter_that_hangs_is_not_the_first_choice_for_a_successor() {
     assert_eq!(cluster.nodes[leader].wait_for_exit(WAIT_TIMEOUT), 0);
     let log = cluster.nodes[leader].log_text();
     assert!(!log.contains("transfer_failed"), "{log}");
-    let to = |node: usize| format!(r#""event":"hand_over","peer":"{}""#, cluster.nodes[node].name);
+    let to = |node: usize| {
+        format!(r#""event":"leadership_transfer","peer":"{}""#, cluster.nodes[node].name)
+    };
     assert!(log.contains(&to(other)) && !log.contains(&to(hung)), "{log}");
     cluster.nodes[hung].resume();
     cluster.nodes[hung]
@@ -327,7 +329,7 @@ fn a_slow_successor_can_take_over_while_the_old_leader_drains() {
     drop(client);
     assert_eq!(cluster.nodes[leader].wait_for_exit(WAIT_TIMEOUT), 0);
     let log = cluster.nodes[leader].log_text();
-    assert!(log.contains("\"event\":\"hand_over\""), "{log}");
+    assert!(log.contains("\"event\":\"leadership_transfer\""), "{log}");
     assert!(!log.contains("transfer_failed"), "{log}");
 }
 

@@ -52,7 +52,7 @@ fn the_keys_of_a_lease_live_while_it_is_renewed_and_expire_together() {
     consistently("the client is alive", Duration::from_secs(5), || {
         let alive =
             follower.send(&post(format!("/v1/leases/{lease}/keepalive"), "")).expect_status(200);
-        alive.field("left_ms") == 2000 && exists(leader, "worker/1")
+        alive.field("remaining_ms") == 2000 && exists(leader, "worker/1")
     });
     eventually("the client is gone", WAIT_TIMEOUT, || (!exists(leader, "worker/2")).then_some(()));
     assert_eq!(removed_at(leader, "worker/1"), removed_at(leader, "worker/2"));
@@ -102,7 +102,7 @@ fn a_new_leader_resets_each_lease_to_its_full_ttl() {
     cluster.nodes[before].send(&put(format!("/v1/kv/k?lease={lease}"), "v")).expect_status(200);
     let left = |node: &Node| {
         let info = node.try_send(&get(format!("/v1/leases/{lease}"))).ok()?;
-        (info.status == 200).then(|| info.field("left_ms").as_u64().unwrap())
+        (info.status == 200).then(|| info.field("remaining_ms").as_u64().unwrap())
     };
     eventually("some time has passed", WAIT_TIMEOUT, || {
         left(&cluster.nodes[before]).filter(|left| *left < 17_000)
@@ -245,10 +245,10 @@ fn a_request_queues_for_a_lock_and_a_lock_can_have_several_slots() {
     let retry = lock(&format!("lease={}", text(&first, "lease"))).header("Idempotency-Key", "a");
     assert_eq!(token(&three.send(&retry).expect_status(200)), token(&first));
     let late = lock_until_timed_out(two, &lock("timeout=3s"));
-    assert_eq!(late.code(), "lock_taken");
+    assert_eq!(late.code(), "lock_held");
     assert!(late.text().contains(&text(&first, "key")), "{late}");
     let second = three.send(&lock("slots=2&ttl=30s")).expect_status(200);
-    let queue = || two.send(&get("/v1/locks/print/jobs")).expect_status(200).field("line");
+    let queue = || two.send(&get("/v1/locks/print/jobs")).expect_status(200).field("queue");
     let owners = json!([token(&first), token(&second)]);
     eventually("the one that gave up has left", WAIT_TIMEOUT, || {
         let queue = queue();
@@ -283,7 +283,7 @@ fn a_request_queues_for_a_lock_and_a_lock_can_have_several_slots() {
 fn wait_for_queue_length(node: &Node, count: usize) {
     eventually("the queue has the expected length", WAIT_TIMEOUT, || {
         let queue = node.try_send(&get("/v1/locks/deploy")).ok()?;
-        let queue = (queue.status == 200).then(|| queue.field("line"))?;
+        let queue = (queue.status == 200).then(|| queue.field("queue"))?;
         (queue.as_array()?.len() == count).then_some(())
     });
 }
@@ -333,7 +333,7 @@ fn a_late_duplicate_request_does_not_dequeue_the_waiter() {
     std::thread::scope(|scope| {
         let second = scope.spawn(|| leader.send(&forwarded("60s")));
         wait_for_queue_length(leader, 2);
-        assert_eq!(lock_until_timed_out(leader, &forwarded("300ms")).code(), "lock_taken");
+        assert_eq!(lock_until_timed_out(leader, &forwarded("300ms")).code(), "lock_held");
         let first = first.as_str().unwrap();
         leader.send(&delete(format!("/v1/leases/{first}"))).expect_status(200);
         assert_eq!(second.join().unwrap().expect_status(200).field("lease"), "0000000000000077");
@@ -354,7 +354,7 @@ fn a_waiter_leaves_the_queue_when_its_node_dies_or_its_key_is_deleted() {
     });
     wait_for_queue_length(&cluster.nodes[leader], 2);
     let queue =
-        cluster.nodes[leader].send(&get("/v1/locks/deploy")).expect_status(200).field("line");
+        cluster.nodes[leader].send(&get("/v1/locks/deploy")).expect_status(200).field("queue");
     let key = queue[1]["key"].as_str().unwrap();
     cluster.nodes[leader].send(&delete(format!("/v1/kv/{key}"))).expect_status(200);
     assert_eq!(second.join().unwrap().expect_status(404).code(), "lease_not_found");

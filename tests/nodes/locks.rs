@@ -24,7 +24,7 @@ fn hold_lock(node: &Node) {
 
 fn wait_for_queue_len(node: &Node, len: usize) {
     eventually(&format!("{len} clients are in the queue"), WAIT_TIMEOUT, || {
-        (node.send(&get("/v1/locks/job")).field("line").as_array()?.len() == len).then_some(())
+        (node.send(&get("/v1/locks/job")).field("queue").as_array()?.len() == len).then_some(())
     });
 }
 
@@ -54,7 +54,7 @@ fn a_lock_keeps_its_holder_when_an_etcd_snapshot_is_restored() {
     node.shell(&format!("bitacora restore saved --data-dir node1 --advertise {}", node.url()), 0);
     node.start();
     cluster.wait_until_ready();
-    assert_eq!(cluster.nodes[0].send(&post("/v1/locks/job?timeout=2s", "")).code(), "lock_taken");
+    assert_eq!(cluster.nodes[0].send(&post("/v1/locks/job?timeout=2s", "")).code(), "lock_held");
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn the_outcome_of_lock_taken_says_whether_the_client_stays_in_the_queue() {
     node.send(&grant(2)).expect_status(200);
     for (query, outcome, len) in [("ttl=1h", "not_applied", 1), ("lease=2", "applied", 2)] {
         let refused = node.send(&post(format!("/v1/locks/job?timeout=2s&{query}"), ""));
-        assert_eq!((refused.code().as_str(), refused.outcome().as_str()), ("lock_taken", outcome));
+        assert_eq!((refused.code().as_str(), refused.outcome().as_str()), ("lock_held", outcome));
         wait_for_queue_len(node, len);
     }
 }

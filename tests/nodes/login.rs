@@ -93,7 +93,7 @@ fn an_administrator_issues_and_revokes_a_token() {
     assert_eq!(ana.run_ok("get app/colour"), "blue");
     assert!(ana.run_ok("token whoami").starts_with("ana may read app/* until"));
     for line in ["put app/colour red", "get other", "token list", "status"] {
-        assert!(ana.run_failing(line, 77).contains("not_allowed"), "{line}");
+        assert!(ana.run_failing(line, 77).contains("permission_denied"), "{line}");
     }
     // On the machine of the nodes, a token is enough.
     let program = User::new(&[("BITACORA_TOKEN", token.trim()), ("BITACORA_URL", nodes.as_str())]);
@@ -101,7 +101,7 @@ fn an_administrator_issues_and_revokes_a_token() {
 
     admin.run_ok("token revoke ana");
     for user in [&ana, &program] {
-        assert!(user.run_failing("get app/colour", 77).contains("token_needed"));
+        assert!(user.run_failing("get app/colour", 77).contains("unauthenticated"));
     }
     ana.run_ok("logout");
     assert!(!ana.file("bitacora/login.json").exists());

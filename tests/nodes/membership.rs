@@ -334,7 +334,7 @@ fn a_change_has_a_dry_run_and_is_refused_if_it_would_lose_quorum() {
     assert_eq!(voters(&cluster).len(), 3, "a dry run changes nothing");
 
     let unknown = change(&cluster.nodes[leader], &removal("node9", ""));
-    assert_eq!((unknown.status, unknown.code().as_str()), (404, "no_such_member"));
+    assert_eq!((unknown.status, unknown.code().as_str()), (404, "member_not_found"));
     assert!(unknown.text().contains("node1, node2, node3"), "{unknown}");
     let again = post(format!("/v1/cluster/members/{}/promote", names[0]), "");
     let again = change(&cluster.nodes[leader], &again);

@@ -541,7 +541,7 @@ fn a_remote_client_without_tls_gets_an_explicit_error() {
     network.expose_from(1, 0, port);
     let request = get("/v1/token").token(&secret::admin_token(&secret));
     let refused = send_request(port, &request).unwrap().expect_status(400);
-    assert_eq!(refused.code(), "tls_needed");
+    assert_eq!(refused.code(), "tls_required");
     assert!(refused.text().contains("use https://"), "{refused}");
     let mut encrypted = Connection::open_tls(port, &secret::tls_client_config(&secret)).unwrap();
     encrypted.exchange(&request).unwrap().expect_status(200);

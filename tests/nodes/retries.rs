@@ -19,7 +19,7 @@ fn a_retried_write_is_applied_once_and_every_node_returns_the_original_response(
     let create = || with_id(put("/v1/kv/a", "1").header("If-None-Match", "*"), "create-1");
     let leader = cluster.leader();
     let first = cluster.nodes[leader].send(&add()).expect_status(200);
-    assert_eq!((first.field("value"), first.field("repeated")), (json!(5), json!(null)));
+    assert_eq!((first.field("value"), first.field("duplicate")), (json!(5), json!(null)));
     let created = cluster.nodes[leader].send(&create()).expect_status(200);
     for value in 0..10 {
         cluster.nodes[leader].send(&put("/v1/kv/b", value.to_string())).expect_status(200);
@@ -34,7 +34,7 @@ fn a_retried_write_is_applied_once_and_every_node_returns_the_original_response(
     for node in &cluster.nodes {
         let again = node.send(&add()).expect_status(200);
         assert_eq!((again.field("index"), again.field("value")), (first.field("index"), json!(5)));
-        assert_eq!(again.field("repeated"), json!(true));
+        assert_eq!(again.field("duplicate"), json!(true));
         let again = node.send(&create()).expect_status(200);
         assert_eq!(again.field("index"), created.field("index"));
         assert_eq!(again.field("created"), json!(true), "it did not fail because of itself");
@@ -43,7 +43,7 @@ fn a_retried_write_is_applied_once_and_every_node_returns_the_original_response(
             node.send(&with_id(post("/v1/kv/count?op=add", "6"), "pay-1")).expect_status(422);
         assert_eq!(
             (other.code().as_str(), other.outcome().as_str()),
-            ("other_write", "not_applied")
+            ("idempotency_key_reused", "not_applied")
         );
         let known = node.send(&get("/v1/writes/pay-1")).expect_status(200);
         assert_eq!(

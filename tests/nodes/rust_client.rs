@@ -71,7 +71,7 @@ fn a_lock_has_one_owner_until_its_work_is_done() {
         let first = lock().run(async |token| {
             let other = lock().run(async |_| ()).await;
             assert!(
-                matches!(&other, Err(Error::Refused { problem, .. }) if problem.code == "lock_taken"),
+                matches!(&other, Err(Error::Refused { problem, .. }) if problem.code == "lock_held"),
                 "{other:?}"
             );
             token

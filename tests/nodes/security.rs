@@ -82,7 +82,7 @@ const ALLOWED_TOKENS: [(&str, &[&str]); 8] = [
     ("other reader writer both all metrics", &["GET /v1/token"]),
 ];
 /// The query and the body of requests for which the description has no example.
-const EXAMPLES: [(&str, &str, &str); 7] = [
+const EXAMPLES: [(&str, &str, &str); 6] = [
     ("GET /v1/kv", "prefix=a", ""),
     ("POST /v1/kv/{key}", "op=add", "1"),
     // The stream ends at once, because the data is always older.
@@ -260,7 +260,7 @@ fn a_refusal_does_not_reveal_whether_a_key_exists() {
                 let response = node.send(&request.token(token));
                 assert_eq!(response.status, 403, "{response}");
                 let response = response.json();
-                assert_eq!(response["code"], "not_allowed", "{response}");
+                assert_eq!(response["code"], "permission_denied", "{response}");
                 response["detail"].as_str().unwrap().replace(key, "KEY")
             })
         };
@@ -301,7 +301,7 @@ fn a_revoked_token_ends_its_streams_and_writes_nothing_more_on_any_node() {
                 StreamItem::End => panic!("the stream has ended without a reason"),
             }
         });
-        assert_eq!(last["error"], "token_needed", "{last}");
+        assert_eq!(last["error"], "unauthenticated", "{last}");
         assert_eq!(stream.next(DEFAULT_TIMEOUT).unwrap(), StreamItem::End);
     }
 }

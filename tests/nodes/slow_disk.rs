@@ -462,7 +462,7 @@ fn decoding_a_snapshot_may_take_longer_than_the_rpc_timeout() {
             !snapshot.is_null() && snapshot["received_bytes"] == snapshot["size_bytes"];
         let found = get_json("/v1/cluster/doctor");
         follower_reports |= found["findings"].as_array()?.iter().any(|one| {
-            let what = one["what"].as_str().unwrap();
+            let what = one["message"].as_str().unwrap();
             one["node"] == name && one["code"] == "snapshot" && what.contains("decoded")
         });
         (leader_reports && follower_reports).then_some(())

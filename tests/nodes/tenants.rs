@@ -111,7 +111,7 @@ fn an_idempotency_key_belongs_to_the_name_of_its_token() {
     assert_eq!(node.send(&get("/v1/writes/p1").token(&evil)).field("state"), "cancelled");
     node.send(&delete("/v1/tokens/app")).expect_status(200);
     let app = token_for(node, "app");
-    assert_eq!(node.send(&pay(&app)).expect_status(200).field("repeated"), true);
+    assert_eq!(node.send(&pay(&app)).expect_status(200).field("duplicate"), true);
     let monitor = create_token(node, "monitor", r#""metrics":true"#);
     let empty = json!({"then": [{"op": "txn", "txn": {}}]}).to_string();
     node.send(&post("/v1/txn", empty).token(&monitor)).expect_status(403);
@@ -157,7 +157,7 @@ fn waits_and_streams_end_with_their_token() {
     let last =
         String::from_utf8(std::iter::from_fn(|| stream.read_chunk().unwrap()).last().unwrap())
             .unwrap();
-    assert!(last.contains("token_needed"), "{last}");
+    assert!(last.contains("unauthenticated"), "{last}");
 }
 
 #[test]

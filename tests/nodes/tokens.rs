@@ -81,8 +81,8 @@ fn doctor_and_a_metric_warn_before_a_token_expires_and_the_printed_command_renew
         findings.as_array().unwrap().iter().find(|it| it["code"] == "token_expires").cloned()
     };
     let found = finding().unwrap();
-    assert!(found["what"].as_str().unwrap().ends_with("refused: web in 2 days"), "{found}");
-    node.shell(found["next"].as_str().unwrap().split('`').nth(1).unwrap(), 0);
+    assert!(found["message"].as_str().unwrap().ends_with("refused: web in 2 days"), "{found}");
+    node.shell(found["action"].as_str().unwrap().split('`').nth(1).unwrap(), 0);
     assert_eq!(finding(), None);
     eventually("the metric shows the renewal", WAIT_TIMEOUT, || expires_after(90));
 }

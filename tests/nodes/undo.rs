@@ -111,7 +111,7 @@ fn a_time_outside_of_the_history_is_refused() {
     assert_eq!(read("2999-01-01T00:00:00Z").code(), "bad_parameter");
     let compact = json!({"then": [{"op": "compact", "index": index}]});
     write(node, &post("/v1/txn", compact.to_string()));
-    assert_eq!(read("1h").code(), "changes_forgotten");
+    assert_eq!(read("1h").code(), "compacted");
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn verify(cluster: &Cluster, arguments: &[&str]) -> Output {
 
 fn check_history_file(file: &Path) -> Output {
     let mut command = process::command(BITACORA);
-    command.args(["verify", "-o", "json", "--judge"]).arg(file).output().unwrap()
+    command.args(["verify", "-o", "json", "--check"]).arg(file).output().unwrap()
 }
 
 #[track_caller]

@@ -145,7 +145,7 @@ fn compacted_history_returns_410_with_the_first_available_index() {
         node.send(&put("/v1/kv/big", vec![7; 1 << 20])).expect_status(200);
     }
     let gone = node.send(&get(format!("/v1/watch?from={index}"))).expect_status(410);
-    assert_eq!(gone.code(), "changes_forgotten");
+    assert_eq!(gone.code(), "compacted");
     let first = gone.field("first_index").as_u64().unwrap();
     node.send(&get(format!("/v1/kv/a?at={}", first - 2))).expect_status(410);
     let oldest = node.send(&get(format!("/v1/kv/a?at={}", first - 1)));

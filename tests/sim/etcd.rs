@@ -158,7 +158,7 @@ pub fn to_watch_lines(frames: &[u8], from: u64) -> Bytes {
             out.push_str(&format!("{line}\n"));
         }
         if response.compact_revision > 0 {
-            out.push_str("{\"error\":\"changes_forgotten\"}\n");
+            out.push_str("{\"error\":\"compacted\"}\n");
         } else if response.events.is_empty() && !response.created {
             let line = json!({"index": response.header.map(|header| header.revision)});
             out.push_str(&format!("{line}\n"));

@@ -179,7 +179,7 @@ impl Watcher {
                 if self.lines.len() > LINES_MAX {
                     self.lines.pop_front();
                 }
-            } else if line["error"] == "changes_forgotten" {
+            } else if line["error"] == "compacted" {
                 self.reset_after_compaction();
             }
         }

@@ -12,14 +12,14 @@ use super::http::{Request, Response};
 static OPENAPI: LazyLock<Json> = LazyLock::new(api::openapi_document);
 /// Errors that a path or a method without a description may have.
 const GENERIC_ERROR_CODES: [&str; 9] = [
-    "no_such_route",
+    "route_not_found",
     "method_not_allowed",
     "not_ready",
     "overloaded",
     "cross_origin",
-    "tls_needed",
-    "token_needed",
-    "not_allowed",
+    "tls_required",
+    "unauthenticated",
+    "permission_denied",
     "unknown_host",
 ];
 

@@ -45,7 +45,7 @@ export function Faults({ frame }: { frame: Frame }) {
     const [choice, setChoice] = useState(LEADER);
     const [sent, setSent] = useState<Request>();
     const action = useAction();
-    const own = frame.nodes.find((it) => it.name === frame.asked)?.activity;
+    const own = frame.nodes.find((it) => it.name === frame.servedBy)?.activity;
     if (own && !own.report.faults) {
         return (
             <>
@@ -73,7 +73,7 @@ export function Faults({ frame }: { frame: Frame }) {
         });
     const inject = (fault: object) =>
         perform({ method: 'POST', path: `/v1/faults?node=${node}`, body: JSON.stringify(fault) });
-    const other = frame.nodes.find((it) => it.name !== frame.asked && it.activity);
+    const other = frame.nodes.find((it) => it.name !== frame.servedBy && it.activity);
     const faulty = frame.nodes.filter((it) => activeFaults(it).length);
     return (
         <>
@@ -88,7 +88,7 @@ export function Faults({ frame }: { frame: Frame }) {
                     </li>
                 ))}
             </ul>
-            {node === frame.asked && other && !frame.canFailOver && (
+            {node === frame.servedBy && other && !frame.canFailOver && (
                 <p class="notice warn">
                     {t(
                         `This page comes from ${node}. If you kill it, the page sees nothing until it is back. To watch, use the page of`,

@@ -29,7 +29,7 @@ export interface Node extends Member {
     /** Whether it acknowledges to the leader. Undefined if there is no leader. */
     isFollowing?: boolean;
     /** Whether the leader can count on it for a majority. */
-    counts?: boolean;
+    healthy?: boolean;
     lagEntries?: number;
     /** Heartbeats received since the previous frame. */
     heartbeats: number;
@@ -40,7 +40,7 @@ export interface Frame {
     time: number;
     cluster?: string;
     /** The node that the UI sends its requests to. */
-    asked: string;
+    servedBy: string;
     /** Whether the UI may use other members if that node fails. */
     canFailOver: boolean;
     /** No node has responded, so nothing is known. */
@@ -80,7 +80,7 @@ function next(before: Frame | undefined, response: Activities, own?: Write): Fra
         return {
             ...member,
             isFollowing: seen?.reachable ?? undefined,
-            counts: seen?.counts ?? undefined,
+            healthy: seen?.healthy ?? undefined,
             lagEntries: seen?.lag_entries ?? undefined,
             heartbeats: Math.max((member.activity?.heartbeats ?? 0) - (had ?? Infinity), 0),
         };
@@ -91,7 +91,7 @@ function next(before: Frame | undefined, response: Activities, own?: Write): Fra
     const frame: Frame = {
         time: Date.now(),
         cluster: findClusterId(response),
-        asked: response.asked,
+        servedBy: response.served_by,
         canFailOver: response.origins.length > 1,
         isOffline: false,
         nodes,
@@ -100,19 +100,19 @@ function next(before: Frame | undefined, response: Activities, own?: Write): Fra
         quorum,
         faultTolerance: faultTolerance(leader, voters, quorum),
         isPartitioned:
-            Boolean(leader) && !nodes.some((it) => it.name === response.asked && it.isFollowing),
+            Boolean(leader) && !nodes.some((it) => it.name === response.served_by && it.isFollowing),
         entriesPerSecond: entriesPerSecond(before?.leader, leader),
         ...pickAnimation(before, nodes, own),
         events: [],
     };
-    return { ...frame, events: events(before ?? { ...frame, isOffline: true, asked: '' }, frame) };
+    return { ...frame, events: events(before ?? { ...frame, isOffline: true, servedBy: '' }, frame) };
 }
 
 function faultTolerance(leader: Node | undefined, voters: Node[], quorum: number) {
-    if (!leader?.activity?.view.takes_writes) return undefined;
+    if (!leader?.activity?.view.writable) return undefined;
     // A leader needs a moment to notice that a voter has died.
     const spare = voters.filter((it) => it.activity).length - quorum;
-    return spare < 0 ? undefined : Math.min(leader.activity.view.may_fail ?? 0, spare);
+    return spare < 0 ? undefined : Math.min(leader.activity.view.fault_tolerance ?? 0, spare);
 }
 
 function entriesPerSecond(before?: Node, now?: Node) {
@@ -182,7 +182,7 @@ function events(before: Frame, now: Frame) {
         }
         if (!node.activity && (old.activity || before.isOffline)) {
             found.push(() => t(`${name} does not respond`, `${name} no responde`));
-        } else if (node.activity && !old.activity && (!before.isOffline || name === before.asked)) {
+        } else if (node.activity && !old.activity && (!before.isOffline || name === before.servedBy)) {
             found.push(() => t(`${name} is back`, `${name} ha vuelto`));
         }
         const [had, has] = [activeFaults(old), activeFaults(node)];
@@ -202,11 +202,11 @@ function events(before: Frame, now: Frame) {
     if (term !== old && name) {
         // The UI may learn of an election late.
         const { votes, now_ms } = now.leader!.activity!;
-        const asked = votes.findLast((it) => it.term === term)?.at_ms;
+        const servedBy = votes.findLast((it) => it.term === term)?.at_ms;
         const since = () =>
-            asked === undefined
+            servedBy === undefined
                 ? ''
-                : `, ${t('since', 'desde las')} ${formatTime(now.time - now_ms + asked)}`;
+                : `, ${t('since', 'desde las')} ${formatTime(now.time - now_ms + servedBy)}`;
         found.push(
             () =>
                 t(`${name} leads in term ${term}`, `${name} lidera en el mandato ${term}`) +
@@ -226,7 +226,7 @@ function offlineFrame(before: Frame, problem: Problem): Frame {
         lagEntries: undefined,
         heartbeats: 0,
     };
-    const { asked } = before;
+    const { servedBy } = before;
     return {
         ...before,
         time: Date.now(),
@@ -239,7 +239,7 @@ function offlineFrame(before: Frame, problem: Problem): Frame {
         entriesPerSecond: undefined,
         events: before.isOffline
             ? []
-            : [() => t(`${asked} does not respond`, `${asked} no responde`)],
+            : [() => t(`${servedBy} does not respond`, `${servedBy} no responde`)],
     };
 }
 

@@ -128,8 +128,8 @@ function App() {
     useEffect(() => addEventListener('hashchange', () => draw()), []);
     useEffect(() => {
         document.documentElement.lang = language;
-        document.title = now ? `${now.asked} · bitacora` : 'bitacora';
-    }, [language, now?.asked]);
+        document.title = now ? `${now.servedBy} · bitacora` : 'bitacora';
+    }, [language, now?.servedBy]);
     const enter = (text: string) => (setToken(text), draw());
     const names = sections();
     const open = (location.hash in names ? location.hash : '#try') as keyof typeof names;
@@ -160,7 +160,7 @@ function App() {
                 <span class="hint grow connection">
                     {now &&
                         !now.isOffline &&
-                        t(`Connected to ${now.asked}`, `Conectado a ${now.asked}`)}
+                        t(`Connected to ${now.servedBy}`, `Conectado a ${now.servedBy}`)}
                 </span>
                 {token && !needsToken && (
                     <button onClick={() => location.reload()}>

@@ -32,7 +32,7 @@ const severities = () => ({
 /** Merges identical notes of several nodes. */
 function mergeNotes(findings: Finding[]) {
     const like = (one: Finding) =>
-        findings.filter((it) => it === one || (it.severity === 'note' && it.what === one.what));
+        findings.filter((it) => it === one || (it.severity === 'note' && it.message === one.message));
     const nodes = (one: Finding) =>
         one.node &&
         like(one)
@@ -101,18 +101,18 @@ export function Operate({ frame }: { frame: Frame }) {
                 {!problem &&
                     mergeNotes(diagnosis?.findings ?? []).map((finding) => {
                         const [tone, severity] = severities()[finding.severity];
-                        const commands = finding.next.match(/(?<=`)bitacora [^`]+(?=`)/g) ?? [];
+                        const commands = finding.action.match(/(?<=`)bitacora [^`]+(?=`)/g) ?? [];
                         return (
                             <div key={`${finding.code} ${finding.node}`} class={`notice ${tone}`}>
                                 <p>
                                     <strong>
                                         {[severity, finding.node].filter(Boolean).join(', ')}:
                                     </strong>{' '}
-                                    <span lang="en">{finding.what}.</span>
+                                    <span lang="en">{finding.message}.</span>
                                 </p>
                                 <p>
                                     <strong>{t('Next:', 'Ahora:')}</strong>{' '}
-                                    <span lang="en">{finding.next.replaceAll('`', '')}.</span>
+                                    <span lang="en">{finding.action.replaceAll('`', '')}.</span>
                                 </p>
                                 {commands.map((line) => (
                                     <Command line={line} />
@@ -195,10 +195,10 @@ interface DryRunProps {
 function DryRun({ request, plan, confirm, cancel }: DryRunProps) {
     const box = useRef<HTMLElement>(null);
     useEffect(() => box.current?.focus(), [plan]);
-    const describeMembership = ({ voters, may_fail }: Plan['after']) =>
+    const describeMembership = ({ voters, fault_tolerance }: Plan['after']) =>
         t(
-            `${formatList(voters)} vote; failures tolerated: ${may_fail}.`,
-            `votan ${formatList(voters)}; pueden fallar: ${may_fail}.`,
+            `${formatList(voters)} vote; failures tolerated: ${fault_tolerance}.`,
+            `votan ${formatList(voters)}; pueden fallar: ${fault_tolerance}.`,
         );
     return (
         <section
@@ -218,7 +218,7 @@ function DryRun({ request, plan, confirm, cancel }: DryRunProps) {
                 <br />
                 {t('Then:', 'Después:')} {describeMembership(plan.after)}
             </p>
-            {[...plan.objections.map((it) => it.why), ...plan.notes].map((text) => (
+            {[...plan.objections.map((it) => it.reason), ...plan.notes].map((text) => (
                 <p lang="en">{text}.</p>
             ))}
             {plan.allowed ? (

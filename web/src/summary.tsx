@@ -31,7 +31,7 @@ function withoutLeader({ nodes, voters, quorum }: Frame): Status {
 }
 
 function status(frame: Frame): Status {
-    const { leader, asked, voters, quorum, faultTolerance, nodes } = frame;
+    const { leader, servedBy, voters, quorum, faultTolerance, nodes } = frame;
     const up = nodes.filter((it) => it.role === 'voter' && it.activity).length;
     if (!leader || up < quorum) return withoutLeader(frame);
     const { term } = leader.activity!.report;
@@ -48,8 +48,8 @@ function status(frame: Frame): Status {
     }
     if (frame.isPartitioned) {
         const why = t(
-            `${asked} has no contact with it, so writes there may fail.`,
-            `${asked} no tiene contacto con él, así que allí las escrituras pueden fallar.`,
+            `${servedBy} has no contact with it, so writes there may fail.`,
+            `${servedBy} no tiene contacto con él, así que allí las escrituras pueden fallar.`,
         );
         return [
             'warn',
@@ -99,7 +99,7 @@ export function Summary({ frame }: { frame: Frame }) {
 /** What happens if a node dies now. */
 function effectOfFailure({ leader, faultTolerance }: Frame, node: Node) {
     if (faultTolerance === undefined) return undefined;
-    if (!node.counts) return t('Nothing changes', 'Nada cambia');
+    if (!node.healthy) return t('Nothing changes', 'Nada cambia');
     if (faultTolerance === 0) return t('Writes stop', 'No se puede escribir');
     return node === leader
         ? t('The others elect a leader', 'Los demás eligen un líder')
@@ -108,7 +108,7 @@ function effectOfFailure({ leader, faultTolerance }: Frame, node: Node) {
 
 /** The role of a node, or what keeps it from having one. */
 export function nodeState(frame: Frame, node: Node): [kind: string, text: string] {
-    if (frame.isOffline && node.name !== frame.asked)
+    if (frame.isOffline && node.name !== frame.servedBy)
         return ['unknown', t('unknown', 'desconocido')];
     if (!node.activity) return ['down', t('no response', 'no responde')];
     if (node === frame.leader) return ['leader', t('leader', 'líder')];
@@ -129,8 +129,8 @@ function Row({ frame, node }: { frame: Frame; node: Node }) {
     const disk = [
         free != null && t(`${size(free)} free`, `${size(free)} libres`),
         report?.disk_full && t('full', 'lleno'),
-        report?.sync_usual_ms != null &&
-            `${t('fsync', 'guarda en')}\u00a0${ms(report.sync_usual_ms)}`,
+        report?.fsync_p50_ms != null &&
+            `${t('fsync', 'guarda en')}\u00a0${ms(report.fsync_p50_ms)}`,
     ];
     const cells = [
         [nodeState(frame, node)[1], ...activeFaults(node).map(faultName)].join(', '),
@@ -180,8 +180,8 @@ export function Nodes({ frame }: { frame: Frame }) {
 
 /** Offers the other nodes if the UI reaches none, or its node may be partitioned from them. */
 export function FailoverNotice({ frame }: { frame: Frame }) {
-    const { asked, nodes, isOffline, problem, quorum } = frame;
-    const others = nodes.filter((it) => it.name !== asked);
+    const { servedBy, nodes, isOffline, problem, quorum } = frame;
+    const others = nodes.filter((it) => it.name !== servedBy);
     const responding = nodes.filter((it) => it.role === 'voter' && it.activity).length;
     if (!isOffline && (responding >= quorum || frame.leader || !others.length)) return null;
     const headline = () => {
@@ -193,7 +193,7 @@ export function FailoverNotice({ frame }: { frame: Frame }) {
     return (
         <div class="notice bad unreachable" role="alert">
             <strong>
-                {t(`${asked}, the node of this page,`, `${asked}, el nodo de esta página,`)}{' '}
+                {t(`${servedBy}, the node of this page,`, `${servedBy}, el nodo de esta página,`)}{' '}
                 {headline()}
             </strong>{' '}
             {Boolean(problem?.status) && <span lang="en">{problem?.detail}. </span>}

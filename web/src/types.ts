@@ -33,19 +33,19 @@ export interface Activity {
         applied_index: number | null;
         disk_free_bytes: number | null;
         disk_full: boolean;
-        sync_usual_ms: number | null;
+        fsync_p50_ms: number | null;
         faults: string[] | null;
     };
     view: {
         cluster_id: string;
         leader: string | null;
         view: 'leader' | 'own';
-        takes_writes: boolean | null;
-        may_fail: number | null;
+        writable: boolean | null;
+        fault_tolerance: number | null;
         members: {
             raft_id: number;
             reachable: boolean | null;
-            counts: boolean | null;
+            healthy: boolean | null;
             lag_entries: number | null;
             faults: { kind: string }[] | null;
         }[];
@@ -65,7 +65,7 @@ export interface Member {
 }
 
 export interface Activities {
-    asked: string;
+    served_by: string;
     origins: string[];
     nodes: Member[];
 }
@@ -134,8 +134,8 @@ export interface Finding {
     severity: 'ok' | 'note' | 'warning' | 'critical';
     code: string;
     node: string | null;
-    what: string;
-    next: string;
+    message: string;
+    action: string;
 }
 
 export interface Diagnosis {
@@ -145,13 +145,13 @@ export interface Diagnosis {
 
 interface Membership {
     voters: string[];
-    may_fail: number;
+    fault_tolerance: number;
 }
 
 export interface Plan {
     change: string;
     allowed: boolean;
-    objections: { why: string }[];
+    objections: { reason: string }[];
     notes: string[];
     before: Membership;
     after: Membership;

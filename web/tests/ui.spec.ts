@@ -36,7 +36,7 @@ test('every request of Try it works, also after the leader is killed', async ({
     await send(page, 'Compare and set', 'Nothing was changed. 412');
     await send(page, 'Transaction', '"then" was applied');
     await send(page, 'Lock', 'You have the lock');
-    await send(page, 'Lock', '409 lock_taken');
+    await send(page, 'Lock', '409 lock_held');
     await checkPage(page);
     await button(page, 'Release the lock').click();
     await expect(section(page)).toContainText('The write is safe');
@@ -303,7 +303,7 @@ test('with a secret, the UI prompts for a token and keeps it in memory only', as
     await checkPage(page, 'token');
     await enter(token);
     await expect(page.getByText('This token may not see the cluster')).toBeVisible();
-    await send(page, 'Write', '403 not_allowed');
+    await send(page, 'Write', '403 permission_denied');
     await page.getByLabel('Key', { exact: true }).fill('app/a');
     await send(page, 'Write', 'The write is safe');
     await open(page, 'Keys');

@@ -43,8 +43,8 @@ BACKOFF_SECS = 0.1
 """Initial backoff after all nodes have been tried. Doubles up to `BACKOFF_MAX_SECS`."""
 BACKOFF_MAX_SECS = 1.0
 ERROR_TYPES = {
-    "token_needed": NotAllowed,
-    "not_allowed": NotAllowed,
+    "unauthenticated": NotAllowed,
+    "permission_denied": NotAllowed,
     "precondition_failed": Conflict,
 }
 """Subclasses of `NotApplied`, by error code."""

@@ -15,7 +15,7 @@ class NotApplied(Error):
 
 
 class NotAllowed(NotApplied):
-    """The token lacks a right, or `code` is `token_needed`: it is missing, expired or revoked."""
+    """The token lacks a right, or `code` is `unauthenticated`: it is missing, expired or revoked."""
 
 
 class Conflict(NotApplied):

@@ -26,7 +26,7 @@ from ._errors import Conflict, Error, LockLost, NotApplied
 from ._values import Item, Json, Value, item, key_bytes, key_fields, put
 
 LOGGER = logging.getLogger(__package__)
-FORGOTTEN = "changes_forgotten"
+FORGOTTEN = "compacted"
 """The error code if a node no longer keeps the changes that are needed."""
 LOCK_POLL_SECS = 2.0
 """Seconds that one request waits for a lock."""
@@ -158,7 +158,7 @@ class Lock(Lease):
         deadline = math.inf if self._wait is None else time.monotonic() + self._wait
         taken = f"another client has the lock {self._name}: try again later, or wait longer"
         # Read the queue first, because a request for a held lock blocks for a while.
-        if self._wait == 0 and (yield from self._cluster.request("GET", path))["line"]:
+        if self._wait == 0 and (yield from self._cluster.request("GET", path))["queue"]:
             raise Conflict(taken)
         while True:
             if not self.id:
@@ -175,7 +175,7 @@ class Lock(Lease):
             except NotApplied as error:
                 if error.code == "lease_not_found":
                     self.id = ""
-                elif error.code != "lock_taken":
+                elif error.code != "lock_held":
                     raise  # The client may hold the lock anyway, so `_leave` releases it.
                 elif remaining <= attempt_timeout:
                     raise Conflict(taken) from None

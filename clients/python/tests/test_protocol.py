@@ -161,10 +161,10 @@ def test_a_refusal_counts_only_if_no_earlier_attempt_may_be_done(run: Run) -> No
 
 
 def test_what_a_token_does_not_allow_is_not_tried_again(run: Run) -> None:
-    ended = response(401, code="token_needed", outcome="not_applied", detail="the token has ended")
+    ended = response(401, code="unauthenticated", outcome="not_applied", detail="the token has ended")
     with pytest.raises(NotAllowed, match="has ended") as refused:
         run(Cluster(URLS, 10).delete("k"), lambda _: ended)
-    assert (refused.value.code, len(run.requests)) == ("token_needed", 1)
+    assert (refused.value.code, len(run.requests)) == ("unauthenticated", 1)
     run.requests.clear()
     with pytest.raises(Unknown, match="has ended"):
         run(Cluster(URLS, 10).delete("k"), lambda turn: SILENT if turn == 1 else ended)
@@ -410,7 +410,7 @@ def test_a_watch_resumes_after_any_outage_and_fails_if_a_node_refuses_it(
 
 def test_forgotten_changes_fail_a_watch_and_restart_a_mirror(run: Run) -> None:
     alive = response(200, items=[], index=1, next_cursor=None)
-    gone = response(410, code="changes_forgotten", detail="changes are kept from 100 on")
+    gone = response(410, code="compacted", detail="changes are kept from 100 on")
     watch = _sessions.Feed(Cluster(URLS, 10), "app/")
     assert list(watch.read(b'{"index":5,"staleness_ms":1}\n')) == [(True, [])]
     with pytest.raises(NotApplied, match="Watch again"):
@@ -430,6 +430,6 @@ def test_forgotten_changes_fail_a_watch_and_restart_a_mirror(run: Run) -> None:
 def test_a_transaction_that_took_too_long_is_a_conflict(run: Run) -> None:
     draft = _sessions.Draft(Cluster(URLS, 10))
     run(draft._item("a"), lambda _: response(200, items=[], index=1))
-    gone = response(410, code="changes_forgotten", detail="changes are kept from 100 on")
+    gone = response(410, code="compacted", detail="changes are kept from 100 on")
     with pytest.raises(Conflict, match="run it again"):
         run(draft._item("b"), lambda _: gone)

@@ -59,7 +59,7 @@ def test_a_token_allows_its_keys_and_no_others(secure: SecureNode) -> None:
         assert dict(kv.items("app/a")) == {"app/a": 2}
         with pytest.raises(NotAllowed, match='read the key "other"') as refused:
             kv["other"]
-        assert refused.value.code == "not_allowed"
+        assert refused.value.code == "permission_denied"
         with pytest.raises(NotAllowed, match='write the key "other"'):
             kv["other"] = 1
         with pytest.raises(NotAllowed, match="read all keys"):
@@ -70,7 +70,7 @@ def test_a_client_needs_a_token_and_the_certificate_of_the_cluster(secure: Secur
     for token in (None, "a word"):
         with secure.connect(token) as kv, pytest.raises(NotAllowed) as refused:
             kv["app/a"]
-        assert refused.value.code == "token_needed"
+        assert refused.value.code == "unauthenticated"
     with (
         bitacora_kv.connect(secure.url, timeout=0.5) as kv,
         pytest.raises(NotApplied, match="CERTIFICATE_VERIFY_FAILED"),

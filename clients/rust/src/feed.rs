@@ -20,7 +20,7 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// A node sends something at least every 5 s. After this time without data, the connection is lost.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 /// The errors after which the stream ends. Another node would hardly have older entries.
-const FATAL_ERROR_CODES: [&str; 2] = ["log_trimmed", "changes_forgotten"];
+const FATAL_ERROR_CODES: [&str; 2] = ["log_trimmed", "compacted"];
 /// The prefix of a data line in a server-sent event.
 const SSE_DATA_PREFIX: &[u8] = b"data: ";
 

@@ -23,7 +23,7 @@ pub struct Lease {
     /// How long it lasts without a keep-alive.
     pub ttl_ms: u64,
     /// How much of this time is left.
-    pub left_ms: u64,
+    pub remaining_ms: u64,
 }
 
 /// The request for a new lease. `ttl` is how long it lasts without a keep-alive, like `30s`. The

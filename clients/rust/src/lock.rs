@@ -81,7 +81,7 @@ impl Lock {
     ///
     /// If the lock is lost, the work is dropped at its next `.await`. The error is
     /// [`Error::LockLost`], also if the work has finished by then. If others have the lock for too
-    /// long, the error is [`Error::Refused`] with the code `lock_taken`. If this call is cancelled,
+    /// long, the error is [`Error::Refused`] with the code `lock_held`. If this call is cancelled,
     /// the lock expires after its `ttl`.
     pub async fn run<T>(mut self, work: impl AsyncFnOnce(u64) -> T) -> Result<T, Error> {
         let done = match self.acquire().await {
@@ -157,7 +157,7 @@ impl Lock {
                     return Ok(Some(response.json::<Item>()?.create_index.unwrap_or_default()));
                 }
                 Err(Error::Refused { problem, .. })
-                    if problem.code == "lock_taken"
+                    if problem.code == "lock_held"
                         && deadline.is_none_or(|deadline| Instant::now() < deadline) => {}
                 // The lease has expired, for example because this machine was suspended.
                 Err(Error::Refused { problem, .. }) if problem.code == "lease_not_found" => {

@@ -142,7 +142,8 @@ mod tests {
     #[test]
     fn server_timeout_is_shorter_than_client_timeout() {
         let get = Request::new(Method::GET, "/v1/kv/k").timeout(Duration::from_secs(5));
-        let target = |left_ms| get.with_remaining_time(Duration::from_millis(left_ms)).target();
+        let target =
+            |remaining_ms| get.with_remaining_time(Duration::from_millis(remaining_ms)).target();
         assert_eq!(target(5_000), "/v1/kv/k?timeout=4750ms");
         assert_eq!(target(60_000), "/v1/kv/k?timeout=5000ms");
         assert_eq!(target(0), "/v1/kv/k?timeout=1ms");

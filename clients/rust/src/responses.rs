@@ -85,7 +85,7 @@ pub struct Fault {
     /// The part of the node that panics.
     #[serde(rename = "in")]
     pub site: Option<String>,
-    pub left_ms: Option<u64>,
+    pub remaining_ms: Option<u64>,
 }
 
 /// The response to a request about faults.
@@ -95,9 +95,9 @@ pub struct FaultsResponse {
     /// The name of the node.
     pub node: String,
     /// The fault that was started, if one was requested.
-    pub began: Option<Fault>,
+    pub injected: Option<Fault>,
     /// The faults that were cleared, if that was requested.
-    pub ended: Option<Vec<Fault>>,
+    pub healed: Option<Vec<Fault>>,
     pub active: Vec<Fault>,
 }
 
@@ -109,7 +109,7 @@ pub struct Cluster {
     /// The name of the leader, if there is one.
     pub leader: Option<String>,
     /// The name of the responding node.
-    pub asked: String,
+    pub served_by: String,
     /// `leader`, or `own`: the node found no leader and describes what it knows, which may be old.
     pub view: String,
     pub members: Vec<ListedMember>,
@@ -129,7 +129,7 @@ pub struct ListedMember {
     /// The time since it last acknowledged something to the leader.
     pub last_ack_ms: Option<f64>,
     /// Only in a diagnosis: whether it responds, and is the node that should be at this URL.
-    pub answers: bool,
+    pub reachable: bool,
     /// Only in a diagnosis.
     pub report: Option<Report>,
 }
@@ -153,14 +153,14 @@ pub struct Diagnosis {
     /// `ok`, `warning` or `critical`.
     pub status: String,
     /// The name of the responding node.
-    pub asked: String,
+    pub served_by: String,
     pub cluster_id: Option<String>,
     /// The name of the leader that has a majority.
     pub leader: Option<String>,
     /// The term of the responding node.
     pub term: u64,
     /// Whether the cluster accepts and commits writes.
-    pub takes_writes: bool,
+    pub writable: bool,
     /// The findings, the worst first.
     pub findings: Vec<Finding>,
     pub nodes: Vec<ListedMember>,
@@ -176,9 +176,9 @@ pub struct Finding {
     /// The node that it concerns.
     pub node: Option<String>,
     /// A human-readable description.
-    pub what: String,
+    pub message: String,
     /// What to do next.
-    pub next: String,
+    pub action: String,
 }
 
 /// What a member reports about itself in a diagnosis.

@@ -144,7 +144,7 @@ async fn members(client: ClientArgs) -> Result<Exit, CliError> {
 }
 
 fn local_view_warning(cluster: &Cluster) -> String {
-    let node = if cluster.asked.is_empty() { "one node" } else { &cluster.asked };
+    let node = if cluster.served_by.is_empty() { "one node" } else { &cluster.served_by };
     let leader = cluster.leader.as_ref().map_or_else(
         || "it knows no leader".to_owned(),
         |leader| format!("its leader is {leader}, which has not confirmed it"),
@@ -198,15 +198,15 @@ async fn transfer(args: TransferArgs) -> Result<Exit, CliError> {
         let heartbeat: Heartbeat = response.json()?;
         client = client.with_urls([response.url], args.client.timeout)?;
         if heartbeat.role != "leader" {
-            let why = format!("{} is not the leader: nothing to transfer", heartbeat.node);
-            return Ok(report_no_op(&why, args.client.output));
+            let reason = format!("{} is not the leader: nothing to transfer", heartbeat.node);
+            return Ok(report_no_op(&reason, args.client.output));
         }
     }
     let response = match client.send(&request).await {
         // The node has lost leadership since its heartbeat.
         Err(Error::Refused { problem, .. }) if args.if_leader && problem.code == "not_leader" => {
-            let why = "the node is no longer the leader: nothing to transfer";
-            return Ok(report_no_op(why, args.client.output));
+            let reason = "the node is no longer the leader: nothing to transfer";
+            return Ok(report_no_op(reason, args.client.output));
         }
         response => response?,
     };
@@ -216,11 +216,11 @@ async fn transfer(args: TransferArgs) -> Result<Exit, CliError> {
     Ok(print_response(&response, args.client.output, render)?.exit_code())
 }
 
-fn report_no_op(why: &str, format: OutputFormat) -> Exit {
-    let document = json!({"change": null, "dry_run": false, "done": false, "notes": [why]});
+fn report_no_op(reason: &str, format: OutputFormat) -> Exit {
+    let document = json!({"change": null, "dry_run": false, "done": false, "notes": [reason]});
     match format {
         OutputFormat::Json => output::print_line(&document.to_string()),
-        OutputFormat::Table => output::print_line(why),
+        OutputFormat::Table => output::print_line(reason),
     };
     Exit::Ok
 }
@@ -241,7 +241,7 @@ struct ChangePlan {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Objection {
-    why: String,
+    reason: String,
     may_be_forced: bool,
 }
 
@@ -251,8 +251,8 @@ struct ClusterHealth {
     voters: Vec<String>,
     learners: Vec<String>,
     quorum: u64,
-    answering: u64,
-    may_fail: u64,
+    active_voters: u64,
+    fault_tolerance: u64,
 }
 
 impl ClusterHealth {
@@ -264,9 +264,9 @@ impl ClusterHealth {
         format!(
             "voters {} ({} responding, quorum {}, failure tolerance {}){learners}",
             self.voters.join(", "),
-            self.answering,
+            self.active_voters,
             self.quorum,
-            self.may_fail
+            self.fault_tolerance
         )
     }
 }
@@ -285,9 +285,9 @@ impl ChangePlan {
         let mut lines = vec![format!("{verdict}: {}", self.change)];
         lines.push(format!("  before: {}", self.before.describe()));
         lines.push(format!("  after:  {}", self.after.describe()));
-        for Objection { why, may_be_forced } in &self.objections {
+        for Objection { reason, may_be_forced } in &self.objections {
             let hint = if *may_be_forced { " (--force overrides this)" } else { "" };
-            lines.push(format!("  objection: {why}{hint}"));
+            lines.push(format!("  objection: {reason}{hint}"));
         }
         lines.extend(self.notes.iter().map(|note| format!("  note: {note}")));
         lines.join("\n")
@@ -302,10 +302,10 @@ mod tests {
     fn plan_output_lists_objections() {
         let plan: ChangePlan = serde_json::from_value(json!({
             "change": "node3 is removed", "done": false, "allowed": false,
-            "objections": [{"why": "writes would stop", "may_be_forced": true}],
+            "objections": [{"reason": "writes would stop", "may_be_forced": true}],
             "notes": ["node3 leads"],
-            "before": {"voters": ["a", "b"], "quorum": 2, "answering": 2, "may_fail": 0},
-            "after": {"voters": ["a"], "learners": ["c"], "quorum": 1, "answering": 1},
+            "before": {"voters": ["a", "b"], "quorum": 2, "active_voters": 2, "fault_tolerance": 0},
+            "after": {"voters": ["a"], "learners": ["c"], "quorum": 1, "active_voters": 1},
         }))
         .unwrap();
         let told = plan.describe();
@@ -314,7 +314,7 @@ mod tests {
         assert!(told.contains("objection: writes would stop (--force overrides this)"));
         let seen = |text: &str| serde_json::from_str::<Cluster>(text).unwrap();
         let own =
-            local_view_warning(&seen(r#"{"asked":"n2","leader":"n1","term":3,"view":"own"}"#));
+            local_view_warning(&seen(r#"{"served_by":"n2","leader":"n1","term":3,"view":"own"}"#));
         assert!(own.contains("the view of n2 alone and may be stale: its leader is n1"), "{own}");
         assert!(told.contains("; learners c") && told.ends_with("note: node3 leads"), "{told}");
     }

@@ -63,10 +63,10 @@ pub async fn run_diagnosis(
         output::print_stderr(&format!("no diagnosis from {one}"));
     }
     views.retain(|(view, _)| view.cluster_id != diagnosis.cluster_id);
-    for (Diagnosis { asked, cluster_id, status, .. }, _) in &views {
+    for (Diagnosis { served_by, cluster_id, status, .. }, _) in &views {
         let cluster = cluster_id.as_deref().unwrap_or("none");
         output::print_stderr(&format!(
-            "bitacora: warning: {asked} belongs to another cluster, {cluster}, whose status is \
+            "bitacora: warning: {served_by} belongs to another cluster, {cluster}, whose status is \
              {status}. This report does not cover it: query it separately"
         ));
     }
@@ -136,12 +136,12 @@ fn report_no_diagnosis(unresponsive: &str, format: OutputFormat) {
     if format == OutputFormat::Json {
         let what = format!("{what}: {unresponsive}");
         let entry = json!({
-            "severity": "critical", "code": "no_diagnosis", "node": null, "what": what,
-            "next": next,
+            "severity": "critical", "code": "no_diagnosis", "node": null, "message": what,
+            "action": next,
         });
         let document = json!({
-            "status": "critical", "asked": null, "cluster_id": null, "leader": null, "term": null,
-            "takes_writes": false, "may_fail": null, "findings": [entry], "nodes": [],
+            "status": "critical", "served_by": null, "cluster_id": null, "leader": null, "term": null,
+            "writable": false, "fault_tolerance": null, "findings": [entry], "nodes": [],
         });
         output::print_line(&document.to_string());
     }
@@ -157,15 +157,15 @@ fn exit_code(status: &str) -> Exit {
 }
 
 /// The first line: the status and the leader.
-pub fn format_heading(Diagnosis { status, asked, leader, term, .. }: &Diagnosis) -> String {
+pub fn format_heading(Diagnosis { status, served_by, leader, term, .. }: &Diagnosis) -> String {
     let leader = leader.as_deref().unwrap_or("no node");
-    format!("{status}: {leader} leads in term {term}, according to {asked}")
+    format!("{status}: {leader} leads in term {term}, according to {served_by}")
 }
 
 /// A finding, without the next step.
-pub fn format_finding(Finding { severity, node, what, .. }: &Finding) -> String {
+pub fn format_finding(Finding { severity, node, message, .. }: &Finding) -> String {
     let node = node.as_ref().map(|node| format!("{node}: ")).unwrap_or_default();
-    format!("  {severity:<8}  {node}{what}")
+    format!("  {severity:<8}  {node}{message}")
 }
 
 fn format_diagnosis(diagnosis: &Diagnosis) -> String {
@@ -173,7 +173,7 @@ fn format_diagnosis(diagnosis: &Diagnosis) -> String {
     for found in &diagnosis.findings {
         lines.push(format_finding(found));
         if found.severity != "ok" {
-            lines.push(format!("            next: {}", found.next));
+            lines.push(format!("            next: {}", found.action));
         }
     }
     lines.join("\n")
@@ -185,9 +185,9 @@ mod tests {
 
     #[test]
     fn diagnosis_has_next_step_and_exit_code() {
-        let json = r#"{"status":"warning","asked":"n1","leader":"n1","term":4,"findings":[
-            {"severity":"warning","node":"n3","what":"it does not answer","next":"start it"},
-            {"severity":"ok","node":null,"what":"1 may fail","next":"nothing"}]}"#;
+        let json = r#"{"status":"warning","served_by":"n1","leader":"n1","term":4,"findings":[
+            {"severity":"warning","node":"n3","message":"it does not answer","action":"start it"},
+            {"severity":"ok","node":null,"message":"1 may fail","action":"nothing"}]}"#;
         let diagnosis: Diagnosis = serde_json::from_str(json).unwrap();
         let text = format_diagnosis(&diagnosis);
         assert!(text.starts_with("warning: n1 leads in term 4, according to n1\n  warning "));
@@ -198,11 +198,11 @@ mod tests {
 
     #[test]
     fn diagnosis_with_newest_leader_wins() {
-        let view = |asked: &str, leader: Option<&str>, term| {
-            let (asked, leader) = (asked.to_owned(), leader.map(str::to_owned));
-            (Diagnosis { asked, leader, term, ..Diagnosis::default() }, String::new())
+        let view = |served_by: &str, leader: Option<&str>, term| {
+            let (served_by, leader) = (served_by.to_owned(), leader.map(str::to_owned));
+            (Diagnosis { served_by, leader, term, ..Diagnosis::default() }, String::new())
         };
-        let chosen = |mut views| take_best_diagnosis(&mut views).map(|(view, _)| view.asked);
+        let chosen = |mut views| take_best_diagnosis(&mut views).map(|(view, _)| view.served_by);
         let cut_off = || view("n1", None, 9);
         let old = || view("n2", Some("n2"), 4);
         let new = || view("n3", Some("n3"), 5);

@@ -14,7 +14,7 @@ use super::exit::Exit;
 /// Whether access was denied: TLS or a token is required, or the token lacks a right.
 pub fn is_denied(error: &Error) -> bool {
     let Error::Refused { problem, .. } = error else { return false };
-    ["tls_needed", "token_needed", "not_allowed"].contains(&problem.code.as_str())
+    ["tls_required", "unauthenticated", "permission_denied"].contains(&problem.code.as_str())
 }
 
 /// The error of a command.
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn a_missing_right_has_an_exit_code_of_its_own() {
-        for code in ["token_needed", "not_allowed"] {
+        for code in ["unauthenticated", "permission_denied"] {
             let problem = Problem { status: 403, code: code.into(), ..Problem::default() };
             let (url, body, kind) = (String::new(), String::new(), RequestKind::Write);
             let denied = Error::Refused { url, problem: Box::new(problem), body, kind };

@@ -189,7 +189,7 @@ async fn list_all(args: &ClientArgs, client: &Client) -> Result<Exit, CliError> 
         };
         if args.output == OutputFormat::Json {
             let why = error.to_string();
-            output::print_line(&json!({"node": name, "active": null, "why": why}).to_string());
+            output::print_line(&json!({"node": name, "active": null, "reason": why}).to_string());
         }
         output::print_stderr(&format!("{name}: {}", error.summary()));
         exit = Exit::Error;
@@ -199,18 +199,18 @@ async fn list_all(args: &ClientArgs, client: &Client) -> Result<Exit, CliError> 
 
 fn format_faults(faults: &FaultsResponse) -> String {
     let node = &faults.node;
-    if let Some(began) = &faults.began {
-        let then = match began.kind.as_str() {
+    if let Some(injected) = &faults.injected {
+        let then = match injected.kind.as_str() {
             "crash" => "a supervisor, if there is one, starts it again",
             "pause" => "it continues by itself and cannot be woken up earlier",
             _ => &format!("`bitacora fault heal {node}` ends it now"),
         };
-        return format!("{node}: {}; {then}", describe_fault(began));
+        return format!("{node}: {}; {then}", describe_fault(injected));
     }
     let list = |faults: &[Fault]| faults.iter().map(describe_fault).collect::<Vec<_>>().join("; ");
-    match &faults.ended {
-        Some(ended) if ended.is_empty() => format!("{node}: there was no active fault"),
-        Some(ended) => format!("{node}: ended: {}", list(ended)),
+    match &faults.healed {
+        Some(healed) if healed.is_empty() => format!("{node}: there was no active fault"),
+        Some(healed) => format!("{node}: healed: {}", list(healed)),
         None if faults.active.is_empty() => format!("{node}: no active fault"),
         None => format!("{node}: {}", list(&faults.active)),
     }
@@ -236,7 +236,7 @@ pub fn describe_fault(fault: &Fault) -> String {
         "panic" => format!("panic in: {}", fault.site.as_deref().unwrap_or("request")),
         other => other.to_owned(),
     };
-    match fault.left_ms {
+    match fault.remaining_ms {
         None => what,
         Some(left) => {
             let left = Duration::from_millis(left).as_secs_f64();
@@ -255,13 +255,13 @@ mod tests {
 
     #[test]
     fn fault_output_has_remaining_time() {
-        let begun = r#"{"node":"node1","began":{"kind":"disconnect","peer":null,"direction":"both",
-            "left_ms":10000},"active":[]}"#;
+        let begun = r#"{"node":"node1","injected":{"kind":"disconnect","peer":null,"direction":"both",
+            "remaining_ms":10000},"active":[]}"#;
         let expected = "node1: cut off from all other nodes, 10.0 s left; \
                         `bitacora fault heal node1` ends it now";
         assert_eq!(format_faults(&faults(begun)), expected);
         let one_way = r#"{"node":"a","active":[{"kind":"drop","peer":"b","direction":"in",
-            "percent":30,"left_ms":1500}]}"#;
+            "percent":30,"remaining_ms":1500}]}"#;
         let expected = "a: 30 % of the messages to and from b are lost (incoming messages only), \
                         1.5 s left";
         assert_eq!(format_faults(&faults(one_way)), expected);
@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn crash_has_no_duration() {
-        let crash = r#"{"node":"a","began":{"kind":"crash"},"active":[]}"#;
+        let crash = r#"{"node":"a","injected":{"kind":"crash"},"active":[]}"#;
         let expected = "a: the process exits immediately, like kill -9; a supervisor, if there is \
                         one, starts it again";
         assert_eq!(format_faults(&faults(crash)), expected);
@@ -277,7 +277,7 @@ mod tests {
 
     #[test]
     fn paused_node_gets_no_heal_hint() {
-        let pause = r#"{"node":"a","began":{"kind":"pause","left_ms":2000},"active":[]}"#;
+        let pause = r#"{"node":"a","injected":{"kind":"pause","remaining_ms":2000},"active":[]}"#;
         let text = format_faults(&faults(pause));
         assert!(!text.contains("heal") && text.contains("cannot be woken up earlier"), "{text}");
         let lost = || {
@@ -292,12 +292,12 @@ mod tests {
     #[test]
     fn active_and_cleared_faults_are_listed() {
         assert_eq!(format_faults(&faults(r#"{"node":"a","active":[]}"#)), "a: no active fault");
-        let ended = r#"{"node":"a","ended":[],"active":[]}"#;
-        assert_eq!(format_faults(&faults(ended)), "a: there was no active fault");
-        let ended = r#"{"node":"a","ended":[{"kind":"slow-disk","delay_ms":5}],"active":[]}"#;
+        let healed = r#"{"node":"a","healed":[],"active":[]}"#;
+        assert_eq!(format_faults(&faults(healed)), "a: there was no active fault");
+        let healed = r#"{"node":"a","healed":[{"kind":"slow-disk","delay_ms":5}],"active":[]}"#;
         assert_eq!(
-            format_faults(&faults(ended)),
-            "a: ended: each sync of the log takes 5 ms longer"
+            format_faults(&faults(healed)),
+            "a: healed: each sync of the log takes 5 ms longer"
         );
     }
 }

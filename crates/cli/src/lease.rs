@@ -79,7 +79,8 @@ async fn list(client: ClientArgs) -> Result<Exit, CliError> {
         if client.output == OutputFormat::Json {
             output::print_line(response.text().trim_end());
         }
-        let row = |it: Lease| vec![it.id, format_seconds(it.ttl_ms), format_seconds(it.left_ms)];
+        let row =
+            |it: Lease| vec![it.id, format_seconds(it.ttl_ms), format_seconds(it.remaining_ms)];
         rows.extend(page.leases.into_iter().map(row));
         cursor = page.next_cursor;
         if cursor.is_none() {

@@ -74,7 +74,7 @@ fn owner_label(command: &[String]) -> String {
 
 fn acquire_error(error: Error, name: &Key) -> CliError {
     match error {
-        Error::Refused { problem, .. } if problem.code == "lock_taken" => {
+        Error::Refused { problem, .. } if problem.code == "lock_held" => {
             let name = name.to_string_lossy();
             CliError::NotRun(format!(
                 "other clients hold the lock {name}; the command did not run. `bitacora list \

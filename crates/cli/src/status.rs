@@ -52,7 +52,7 @@ pub async fn probe(args: ProbeArgs) -> Result<Exit, CliError> {
 
 /// Shows all nodes and the findings. The exit code is 0 if the cluster accepts writes, else 1.
 pub async fn status(args: ClientArgs) -> Result<Exit, CliError> {
-    let exit = |diagnosis: &Diagnosis| if diagnosis.takes_writes { Exit::Ok } else { Exit::Error };
+    let exit = |diagnosis: &Diagnosis| if diagnosis.writable { Exit::Ok } else { Exit::Error };
     doctor::run_diagnosis(&args, format_status, exit).await
 }
 
@@ -78,7 +78,7 @@ fn table(diagnosis: &Diagnosis) -> String {
 }
 
 fn row(node: &ListedMember, diagnosis: &Diagnosis) -> Vec<String> {
-    let report = node.report.as_ref().filter(|_| node.answers);
+    let report = node.report.as_ref().filter(|_| node.reachable);
     // For a node that does not respond, the column ROLE shows the code of its finding.
     let finding = diagnosis.findings.iter().find(|one| one.node.as_ref() == Some(&node.name));
     let missing = finding.map_or("missing", |finding| &finding.code);
@@ -129,16 +129,16 @@ mod tests {
     #[test]
     fn status_lists_nodes_and_findings() {
         let json = serde_json::json!({
-            "status": "warning", "asked": "a", "leader": "a", "term": 3, "takes_writes": true,
+            "status": "warning", "served_by": "a", "leader": "a", "term": 3, "writable": true,
             "findings": [
-                {"severity": "warning", "code": "no_fault_tolerance", "what": "no node may fail"},
-                {"severity": "warning", "code": "silent", "node": "b", "what": "it is gone"},
+                {"severity": "warning", "code": "no_fault_tolerance", "message": "no node may fail"},
+                {"severity": "warning", "code": "unreachable", "node": "b", "message": "it is gone"},
             ],
             "nodes": [
-                {"name": "a", "url": "http://a:5000", "answers": true, "lag_entries": 0,
+                {"name": "a", "url": "http://a:5000", "reachable": true, "lag_entries": 0,
                  "last_ack_ms": 0.0, "report": {"role": "leader", "term": 3, "commit_index": 9,
                  "applied_index": 9, "history_age_ms": 600_000, "uptime_ms": 61_000, "pid": 7}},
-                {"name": "b", "url": "http://b:5000", "answers": false, "lag_entries": 4},
+                {"name": "b", "url": "http://b:5000", "reachable": false, "lag_entries": 4},
             ],
         });
         let expected = "\
@@ -157,8 +157,8 @@ warning: a leads in term 3, according to a
     #[test]
     fn a_node_is_shown_as_leader_only_if_it_leads_a_majority() {
         let json = serde_json::json!({
-            "status": "critical", "asked": "a", "leader": null, "term": 3,
-            "nodes": [{"name": "a", "url": "u", "answers": true, "report": {"role": "leader"}}],
+            "status": "critical", "served_by": "a", "leader": null, "term": 3,
+            "nodes": [{"name": "a", "url": "u", "reachable": true, "report": {"role": "leader"}}],
         });
         let text = format_status(&serde_json::from_value(json).unwrap(), &[]);
         assert!(text.contains("\na     u    no majority  "), "{text}");

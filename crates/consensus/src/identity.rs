@@ -107,7 +107,8 @@ struct IdentityFile {
     cluster_id: String,
     node: String,
     raft_id: u64,
-    founder: bool,
+    #[serde(alias = "founder")]
+    bootstrap_node: bool,
     has_log: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     joined_at: Option<u64>,
@@ -252,7 +253,7 @@ fn encode(identity: &Identity) -> Result<String, IdentityError> {
         cluster_id: identity.cluster.to_string(),
         node: identity.name.to_string(),
         raft_id: identity.node.get(),
-        founder: identity.is_bootstrap_node,
+        bootstrap_node: identity.is_bootstrap_node,
         has_log: identity.has_log,
         joined_at: identity.joined.map(|joined| joined.at.get()),
         join_as: identity.joined.map(|joined| joined.join_as),
@@ -276,7 +277,7 @@ fn decode(line: &str) -> Result<Identity, IdentityError> {
         cluster: file.cluster_id.parse().map_err(|error| corrupt(&error))?,
         name: file.node.parse().map_err(|error| corrupt(&error))?,
         node: RaftId::new(file.raft_id),
-        is_bootstrap_node: file.founder,
+        is_bootstrap_node: file.bootstrap_node,
         has_log: file.has_log,
         joined,
         members: members.collect::<Result<_, _>>().map_err(|error| corrupt(&error))?,

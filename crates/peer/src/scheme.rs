@@ -16,7 +16,7 @@ use super::{NO_SECRET_MESSAGE, PeerError, SECRET_MISMATCH_MESSAGE};
 /// After this time, this node asks again whether a node speaks TLS.
 const TLS_REPROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// The codes with which a node refuses a message or a request because it came over plain HTTP.
-const TLS_REQUIRED_CODES: [&str; 3] = ["tls_needed", "no_such_route", "token_needed"];
+const TLS_REQUIRED_CODES: [&str; 3] = ["tls_required", "route_not_found", "unauthenticated"];
 
 /// How to speak with a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -40,7 +40,10 @@ pub(crate) fn content_encoding_error(request: &Request) -> Option<ApiError> {
          without this header",
         String::from_utf8_lossy(coding.as_bytes())
     );
-    Some(ApiError::new(ErrorCode::BodyEncoded, detail).with_outcome(WriteOutcome::NotApplied))
+    Some(
+        ApiError::new(ErrorCode::UnsupportedEncoding, detail)
+            .with_outcome(WriteOutcome::NotApplied),
+    )
 }
 
 /// Reads the whole body of a request. `body_max_bytes` applies only on the node that the client

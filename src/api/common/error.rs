@@ -72,7 +72,7 @@ pub(crate) struct Extensions {
     /// The oldest index that the node still has.
     pub first_index: Option<u64>,
     pub receipt: Option<ReceiptJson>,
-    pub short: Option<Vec<Shortage>>,
+    pub low_space: Option<Vec<Shortage>>,
     /// The path that reports the state of the write.
     pub write: Option<String>,
     pub plan: Option<PlanJson>,
@@ -281,23 +281,24 @@ impl From<StoreError> for ApiError {
                 let actual = actual.map(bitacora_types::Index::get);
                 api.with_extensions(|it| it.actual = Some(actual)).with_outcome(error.outcome())
             }
-            StoreError::LogTrimmed { first } | StoreError::ChangesForgotten { first } => {
+            StoreError::LogTrimmed { first } | StoreError::Compacted { first } => {
                 api.with_extensions(|it| it.first_index = Some(first.get()))
             }
             StoreError::AcksMissing { receipt } => {
                 let receipt = ReceiptJson::from(&**receipt);
                 api.with_extensions(|it| it.receipt = Some(receipt)).with_outcome(error.outcome())
             }
-            StoreError::DiskFull { shortage: short } => {
-                let short: Vec<_> = short.0.iter().map(disk_shortage).collect();
-                api.with_extensions(|it| it.short = Some(short)).with_outcome(error.outcome())
+            StoreError::DiskFull { shortage: low_space } => {
+                let low_space: Vec<_> = low_space.0.iter().map(disk_shortage).collect();
+                api.with_extensions(|it| it.low_space = Some(low_space))
+                    .with_outcome(error.outcome())
             }
             StoreError::OutcomeUnknown { .. }
             | StoreError::NotUpgraded { .. }
             | StoreError::WriteIdConflict
             | StoreError::WriteCancelled
             | StoreError::TxnFailed(_)
-            | StoreError::NotAllowed(_)
+            | StoreError::PermissionDenied(_)
             | StoreError::NoSuchToken(_)
             | StoreError::NoSuchLease(_) => api.with_outcome(error.outcome()),
             StoreError::NoLeader
@@ -315,7 +316,7 @@ impl From<StoreError> for ApiError {
             | StoreError::Stale { .. }
             | StoreError::KeyNotFound
             | StoreError::StateFull { .. }
-            | StoreError::LockTaken { .. }
+            | StoreError::LockHeld { .. }
             | StoreError::Internal { .. } => api,
         }
     }

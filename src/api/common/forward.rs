@@ -223,7 +223,7 @@ pub(super) async fn send_as_tenant(
             let error = ApiError::from_problem_json(&response.body);
             Err(error.unwrap_or_else(|| StoreError::NoLeader.into()).into())
         }
-        Some(ErrorCode::NoSuchRoute | ErrorCode::MethodNotAllowed) => {
+        Some(ErrorCode::RouteNotFound | ErrorCode::MethodNotAllowed) => {
             let old = vec![leader.name.clone()];
             Err(StoreError::NotUpgraded { old, unknown: Vec::new() }.into())
         }

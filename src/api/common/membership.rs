@@ -97,7 +97,7 @@ impl From<ChangeError> for ApiError {
             ChangeError::NotLeader => StoreError::NoLeader.into(),
             ChangeError::InProgress => Self::new(ErrorCode::ChangeInProgress, text)
                 .with_retry_after(Duration::from_secs(1)),
-            ChangeError::NoSuchMember(_) => Self::new(ErrorCode::NoSuchMember, text),
+            ChangeError::MemberNotFound(_) => Self::new(ErrorCode::MemberNotFound, text),
             // Leadership may still move, but the members did not change.
             ChangeError::TransferFailed(TransferError::Timeout) => {
                 Self::new(ErrorCode::Timeout, text).with_outcome(WriteOutcome::NotApplied)

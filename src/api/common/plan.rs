@@ -24,7 +24,7 @@ pub(crate) struct PlanJson {
 #[derive(Debug, Clone, Serialize, JsonSchema)]
 #[schemars(rename = "Objection")]
 pub(crate) struct ObjectionJson {
-    why: String,
+    reason: String,
     may_be_forced: bool,
 }
 
@@ -34,9 +34,9 @@ pub(crate) struct ClusterHealthJson {
     voters: Vec<NodeName>,
     learners: Vec<NodeName>,
     quorum: usize,
-    answering: usize,
+    active_voters: usize,
     /// How many more voters can fail before writes stop.
-    may_fail: usize,
+    fault_tolerance: usize,
 }
 
 pub(crate) fn to_json(
@@ -46,7 +46,7 @@ pub(crate) fn to_json(
     applied_at: Option<Index>,
 ) -> PlanJson {
     let objections = plan.objections.iter().map(|objection| ObjectionJson {
-        why: objection.reason.clone(),
+        reason: objection.reason.clone(),
         may_be_forced: objection.may_be_forced,
     });
     PlanJson {
@@ -67,7 +67,7 @@ fn health_json(health: &ClusterHealth) -> ClusterHealthJson {
         voters: health.voters.clone(),
         learners: health.learners.clone(),
         quorum: health.quorum,
-        answering: health.active_voters,
-        may_fail: health.failure_tolerance(),
+        active_voters: health.active_voters,
+        fault_tolerance: health.failure_tolerance(),
     }
 }

@@ -39,7 +39,7 @@ pub(crate) struct ReceiptJson {
     effect: Effect,
     trace_id: Option<String>,
     /// An earlier request with the same `Idempotency-Key` has made the write, at `index`.
-    repeated: Option<bool>,
+    duplicate: Option<bool>,
     /// The lease that the request has granted.
     lease: Option<String>,
 }
@@ -66,7 +66,7 @@ enum OperationResult {
     Grant { lease: String },
     Txn { succeeded: bool, results: Vec<OperationResult> },
     Compact { compacted: bool },
-    Forgotten { forgotten: bool },
+    Evicted { evicted: bool },
 }
 
 /// Whether a voter has an entry on disk.
@@ -105,7 +105,7 @@ impl From<&Receipt> for ReceiptJson {
             },
             effect,
             trace_id: receipt.trace.map(|trace| trace.to_string()),
-            repeated: receipt.is_duplicate.then_some(true),
+            duplicate: receipt.is_duplicate.then_some(true),
             lease: None,
         }
     }
@@ -241,7 +241,7 @@ fn result(result: &TxnOpResult) -> OperationResult {
         TxnOpResult::Compacted => OperationResult::Compact { compacted: true },
         // Only etcd's API scans.
         TxnOpResult::Evicted | TxnOpResult::Scanned(_) => {
-            OperationResult::Forgotten { forgotten: true }
+            OperationResult::Evicted { evicted: true }
         }
     }
 }

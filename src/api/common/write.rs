@@ -90,14 +90,14 @@ pub(crate) fn start_outcome_recorder(
 
 fn result_label(error: &ApiError) -> WriteResult {
     use ErrorCode::{
-        BadAcks, BadFault, BadJson, BadKey, BadParameter, BadPeerMessage, BadRequest, BodyEncoded,
-        BodyTimeout, BodyTooLarge, ChangeInProgress, ChangeRefused, ChangesForgotten, CrossOrigin,
-        DiskFull, FaultsDisabled, Internal, KeyNotFound, KeyTooLarge, LeaseNotFound, LockTaken,
-        LogTrimmed, MethodNotAllowed, NoLeader, NoQuorum, NoSuchMember, NoSuchRoute, NotAllowed,
-        NotAnObject, NotFollower, NotLeader, NotReady, NotUpgraded, OtherWrite, Overloaded,
-        PreconditionFailed, ShuttingDown, StateFull, Timeout, TlsNeeded, TokenExists, TokenNeeded,
-        TokenNotFound, TxnFailed, UnknownHost, ValueTooLarge, WriteCancelled, WriteNotFound,
-        WrongCluster, WrongNode,
+        BadAcks, BadFault, BadJson, BadKey, BadParameter, BadPeerMessage, BadRequest, BodyTimeout,
+        BodyTooLarge, ChangeInProgress, ChangeRefused, Compacted, CrossOrigin, DiskFull,
+        FaultsDisabled, IdempotencyKeyReused, Internal, KeyNotFound, KeyTooLarge, LeaseNotFound,
+        LockHeld, LogTrimmed, MemberNotFound, MethodNotAllowed, NoLeader, NoQuorum, NotAnObject,
+        NotFollower, NotLeader, NotReady, NotUpgraded, Overloaded, PermissionDenied,
+        PreconditionFailed, RouteNotFound, ShuttingDown, StateFull, Timeout, TlsRequired,
+        TokenExists, TokenNotFound, TxnFailed, Unauthenticated, UnknownHost, UnsupportedEncoding,
+        ValueTooLarge, WriteCancelled, WriteNotFound, WrongCluster, WrongNode,
     };
     match error.code() {
         PreconditionFailed | TxnFailed | WriteCancelled => WriteResult::Rejected,
@@ -111,11 +111,11 @@ fn result_label(error: &ApiError) -> WriteResult {
             _ => WriteResult::Unknown,
         },
         BadAcks | BadFault | BadJson | BadKey | BadParameter | BadPeerMessage | BadRequest
-        | BodyEncoded | BodyTimeout | BodyTooLarge | ChangeInProgress | ChangeRefused
-        | ChangesForgotten | CrossOrigin | FaultsDisabled | KeyNotFound | KeyTooLarge
-        | LeaseNotFound | LockTaken | LogTrimmed | MethodNotAllowed | NoSuchMember
-        | NoSuchRoute | NotAllowed | NotAnObject | NotFollower | OtherWrite | TlsNeeded
-        | TokenExists | TokenNeeded | TokenNotFound | UnknownHost | ValueTooLarge
+        | UnsupportedEncoding | BodyTimeout | BodyTooLarge | ChangeInProgress | ChangeRefused
+        | Compacted | CrossOrigin | FaultsDisabled | KeyNotFound | KeyTooLarge | LeaseNotFound
+        | LockHeld | LogTrimmed | MethodNotAllowed | MemberNotFound | RouteNotFound
+        | PermissionDenied | NotAnObject | NotFollower | IdempotencyKeyReused | TlsRequired
+        | TokenExists | Unauthenticated | TokenNotFound | UnknownHost | ValueTooLarge
         | WriteNotFound | WrongCluster | WrongNode => WriteResult::Invalid,
     }
 }

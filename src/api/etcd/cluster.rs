@@ -27,7 +27,7 @@ use super::reply::Reply;
 use super::status::Status;
 use super::translate::range::{self, to_i64};
 use crate::api::App;
-use crate::api::common::auth::access::{Permission, token_needed_error};
+use crate::api::common::auth::access::{Permission, unauthenticated_error};
 use crate::api::common::auth::bearer;
 use crate::api::common::error::ApiError;
 use crate::api::common::{body, read, readiness, receipt};
@@ -83,7 +83,7 @@ pub(super) async fn alarm(
     if action == AlarmAction::Activate {
         let detail =
             "alarms are raised and cleared automatically; `bitacora doctor` reports what is wrong";
-        return Err(ApiError::new(ErrorCode::NoSuchRoute, detail).into());
+        return Err(ApiError::new(ErrorCode::RouteNotFound, detail).into());
     }
     let is_wanted = action == AlarmAction::Get && request.alarm() != AlarmType::Corrupt;
     let alarm =
@@ -183,10 +183,11 @@ pub(super) async fn authenticate(app: App, request: Request) -> Result<Response,
     let encoding = Encoding::from_headers(&head.headers);
     let AuthenticateRequest { password, .. } =
         encoding.decode(&encoding.decompress(body, AUTHENTICATE_MAX_BYTES)?)?;
-    let presented = TokenText::parse(&password).map_err(|why| token_needed_error(&why.to_string()));
+    let presented =
+        TokenText::parse(&password).map_err(|why| unauthenticated_error(&why.to_string()));
     match bearer::resolve_access(&app, Permission::Authenticated, presented.map(Some)).await {
         Ok(_) => {}
-        Err(error) if error.code() == ErrorCode::TokenNeeded => return Err(BAD_PASSWORD.into()),
+        Err(error) if error.code() == ErrorCode::Unauthenticated => return Err(BAD_PASSWORD.into()),
         Err(error) => return Err(error.into()),
     }
     let header = Some(header(&app, app.store.revision().0));

@@ -148,7 +148,7 @@ impl Feed for Observer {
             Ok((changes, next)) if changes.is_empty() => {
                 return Ok((feed::no_chunks(), Some(next)));
             }
-            Err(StoreError::ChangesForgotten { first }) => (Vec::new(), first),
+            Err(StoreError::Compacted { first }) => (Vec::new(), first),
             found => found?,
         };
         let (hold, mut responses) = (feed::hold_changes(&self.budget, &changes), Vec::new());

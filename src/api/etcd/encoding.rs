@@ -52,7 +52,7 @@ impl Encoding {
         let mut message = Vec::new();
         GzDecoder::new(compressed).take(max_bytes).read_to_end(&mut message).map_err(|error| {
             let detail = format!("this node decompresses only gzip: {error}");
-            ApiError::new(ErrorCode::BodyEncoded, detail)
+            ApiError::new(ErrorCode::UnsupportedEncoding, detail)
         })?;
         let fits = (PREFIX_BYTES + message.len()) as u64 <= max_bytes;
         let length = u32::try_from(message.len()).ok().filter(|_| fits).ok_or_else(|| {

@@ -111,7 +111,7 @@ pub(super) async fn keep_alive_batch(
     let renew_own = |id: &i64| match renew(&call, *id) {
         // Another client may have the id of an expired lease by now. An error would end the stream,
         // and with it the keep-alives of this client's other leases.
-        Err(StoreError::NotAllowed(_)) => Ok(0),
+        Err(StoreError::PermissionDenied(_)) => Ok(0),
         renewed => renewed,
     };
     Ok(match call.read_on_leader(|| request.ids.iter().map(renew_own).collect()).await? {

@@ -156,5 +156,5 @@ fn unsupported(name: &str) -> ApiError {
     let lower = name.to_ascii_lowercase();
     let alternative = ALTERNATIVES.iter().find(|(word, _)| lower.contains(word));
     let advice = alternative.map_or("EtcdCall in GET /openapi.json lists all calls", |it| it.1);
-    ApiError::new(ErrorCode::NoSuchRoute, format!("there is no call {name:?}; {advice}"))
+    ApiError::new(ErrorCode::RouteNotFound, format!("there is no call {name:?}; {advice}"))
 }

@@ -44,11 +44,14 @@ pub(super) struct Status {
 
 impl Status {
     fn new(code: Code, message: String, cause: ApiError) -> Self {
-        use ErrorCode::{BodyEncoded, BodyTimeout, CrossOrigin, MethodNotAllowed, UnknownHost};
+        use ErrorCode::{
+            BodyTimeout, CrossOrigin, MethodNotAllowed, UnknownHost, UnsupportedEncoding,
+        };
         let http_code = match (cause.code(), code) {
-            (BodyEncoded | BodyTimeout | CrossOrigin | MethodNotAllowed | UnknownHost, _) => {
-                error::http_status(cause.code())
-            }
+            (
+                UnsupportedEncoding | BodyTimeout | CrossOrigin | MethodNotAllowed | UnknownHost,
+                _,
+            ) => error::http_status(cause.code()),
             (_, Code::NotFound) => StatusCode::NOT_FOUND,
             (_, Code::PermissionDenied) => StatusCode::FORBIDDEN,
             (_, Code::ResourceExhausted) => StatusCode::TOO_MANY_REQUESTS,
@@ -113,7 +116,7 @@ impl Status {
     }
 
     pub(super) fn to_trailers(&self) -> HeaderMap {
-        let is_unknown_method = self.cause.code() == ErrorCode::NoSuchRoute;
+        let is_unknown_method = self.cause.code() == ErrorCode::RouteNotFound;
         let code = i32::from(if is_unknown_method { Code::Unimplemented } else { self.code });
         let details = vec![rpc::Any { type_url: ERROR_INFO.to_owned(), value: Some(self.info()) }];
         let status = rpc::Status { code, message: self.message.clone(), details };
@@ -189,21 +192,21 @@ pub(crate) fn to_etcd_error(mut response: Response, encoding: Encoding) -> Respo
 /// `None` if etcd has no such error.
 fn etcd_equivalent(code: ErrorCode) -> Option<EtcdError> {
     use ErrorCode::{
-        BodyTooLarge, ChangesForgotten, DiskFull, KeyNotFound, KeyTooLarge, LeaseNotFound,
-        NoLeader, NoQuorum, NotAllowed, NotLeader, NotReady, NotUpgraded, ShuttingDown, StateFull,
-        Timeout, TokenNeeded, ValueTooLarge,
+        BodyTooLarge, Compacted, DiskFull, KeyNotFound, KeyTooLarge, LeaseNotFound, NoLeader,
+        NoQuorum, NotLeader, NotReady, NotUpgraded, PermissionDenied, ShuttingDown, StateFull,
+        Timeout, Unauthenticated, ValueTooLarge,
     };
     Some(match code {
         BodyTooLarge | KeyTooLarge | ValueTooLarge => TOO_LARGE,
-        ChangesForgotten => COMPACTED,
+        Compacted => COMPACTED,
         DiskFull | StateFull => NO_SPACE,
         KeyNotFound => NO_SUCH_KEY,
         LeaseNotFound => LEASE_NOT_FOUND,
         NoLeader | NotLeader | NotUpgraded => NO_LEADER,
         NoQuorum | Timeout => TIMED_OUT,
-        NotAllowed => PERMISSION_DENIED,
+        PermissionDenied => PERMISSION_DENIED,
         NotReady | ShuttingDown => STOPPED,
-        TokenNeeded => BAD_TOKEN,
+        Unauthenticated => BAD_TOKEN,
         _ => return None,
     })
 }
@@ -214,8 +217,8 @@ impl From<ApiError> for Status {
             return Self::new(code, message.to_owned(), cause);
         }
         let code = match cause.code() {
-            ErrorCode::NoSuchRoute => Code::NotFound,
-            ErrorCode::BodyEncoded => Code::Unimplemented,
+            ErrorCode::RouteNotFound => Code::NotFound,
+            ErrorCode::UnsupportedEncoding => Code::Unimplemented,
             // Clients then try another node.
             ErrorCode::Overloaded => Code::Unavailable,
             code if error::http_status(code).is_server_error() => Code::Internal,

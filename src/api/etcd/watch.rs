@@ -213,7 +213,7 @@ impl WatchStream {
         let compacted = store.compacted_index().filter(|_| watch.is_behind);
         if let Some(first) = compacted.filter(|first| from < *first) {
             let first = first.max(store.with_state(StateView::history_start));
-            return Err(StoreError::ChangesForgotten { first });
+            return Err(StoreError::Compacted { first });
         }
         let (mut changes, next) = store.changes(from, &watch.keys)?;
         // The state before a compaction is gone, and Kubernetes expects that here too.
@@ -326,7 +326,7 @@ impl Feed for WatchStream {
         from: Index,
     ) -> Result<(Chunks, Option<Index>), StoreError> {
         match self.read_events(id, from) {
-            Err(StoreError::ChangesForgotten { first }) => {
+            Err(StoreError::Compacted { first }) => {
                 Ok((feed::single_chunk(self.cancel_compacted(id, first)), None))
             }
             read => read.map(|(responses, next)| (responses, Some(next))),

@@ -82,7 +82,7 @@ pub(super) fn require_node(auth: &AuthPolicy, head: &Parts) -> Result<(), ApiErr
         return Ok(());
     }
     let detail = "only nodes of this cluster use this route, with the cluster secret";
-    Err(ApiError::new(ErrorCode::NoSuchRoute, detail))
+    Err(ApiError::new(ErrorCode::RouteNotFound, detail))
 }
 
 fn count_refusal(metrics: &Metrics, refusal: Refusal) -> ApiError {

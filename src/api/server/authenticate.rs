@@ -46,7 +46,9 @@ pub(super) async fn authenticate(
     };
     let access = match access {
         // A health check must not fail because of its token.
-        Err(error) if permission == Permission::Public && error.code() != ErrorCode::TlsNeeded => {
+        Err(error)
+            if permission == Permission::Public && error.code() != ErrorCode::TlsRequired =>
+        {
             Ok(Access::Anonymous)
         }
         access => access,
@@ -85,7 +87,7 @@ pub(super) fn require_private_connection(request: &Request) -> Result<(), ApiErr
          revoke it",
         host.unwrap_or("HOST:PORT")
     );
-    Err(ApiError::new(ErrorCode::TlsNeeded, detail))
+    Err(ApiError::new(ErrorCode::TlsRequired, detail))
 }
 
 /// The access of a node that forwards the request of a client without a token (AD3).

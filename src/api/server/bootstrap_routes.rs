@@ -131,7 +131,7 @@ fn not_ready_error(state: &BootstrapState, request: &Request) -> ApiError {
         Ok(()) => state.progress.borrow().clone(),
         // A health check needs no token.
         Err(refused)
-            if refused.code() == ErrorCode::TokenNeeded
+            if refused.code() == ErrorCode::Unauthenticated
                 && ["/readyz", "/health", "/version"].contains(&request.uri().path()) =>
         {
             readiness::REDACTED_REASON.to_owned()

@@ -29,9 +29,9 @@ use crate::api::http::{legacy, web_ui};
 use crate::api::{App, etcd};
 use crate::store::ErrorCode::{
     self, BadAcks, BadFault, BadJson, BadKey, BadParameter, BadRequest, BodyTimeout, BodyTooLarge,
-    ChangeInProgress, ChangeRefused, ChangesForgotten, DiskFull, FaultsDisabled, Internal,
-    KeyNotFound, KeyTooLarge, LeaseNotFound, LockTaken, LogTrimmed, NoLeader, NoQuorum,
-    NoSuchMember, NotAnObject, NotFollower, NotLeader, NotReady, NotUpgraded, OtherWrite,
+    ChangeInProgress, ChangeRefused, Compacted, DiskFull, FaultsDisabled, IdempotencyKeyReused,
+    Internal, KeyNotFound, KeyTooLarge, LeaseNotFound, LockHeld, LogTrimmed, MemberNotFound,
+    NoLeader, NoQuorum, NotAnObject, NotFollower, NotLeader, NotReady, NotUpgraded,
     PreconditionFailed, ShuttingDown, StateFull, Timeout, TokenExists, TokenNotFound, TxnFailed,
     ValueTooLarge, WriteCancelled, WriteNotFound, WrongNode,
 };
@@ -51,14 +51,14 @@ const WRITE_ERRORS: &[ErrorCode] = &[
     BodyTimeout,
     BodyTooLarge,
     DiskFull,
-    OtherWrite,
+    IdempotencyKeyReused,
     ShuttingDown,
     StateFull,
     WriteCancelled,
 ];
 /// Errors of all changes of members, besides those of [`LEADER_ERRORS`].
 const MEMBERSHIP_ERRORS: &[ErrorCode] =
-    &[BadRequest, BodyTimeout, BodyTooLarge, ChangeInProgress, ChangeRefused, NoSuchMember];
+    &[BadRequest, BodyTimeout, BodyTooLarge, ChangeInProgress, ChangeRefused, MemberNotFound];
 /// Errors of all fault injection requests.
 const FAULT_ERRORS: &[ErrorCode] = &[
     BadParameter,
@@ -66,7 +66,7 @@ const FAULT_ERRORS: &[ErrorCode] = &[
     BodyTimeout,
     BodyTooLarge,
     FaultsDisabled,
-    NoSuchMember,
+    MemberNotFound,
     NotReady,
     Timeout,
     WrongNode,
@@ -110,7 +110,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .headers(get::CONDITIONAL_HEADERS)
         .responses(&[(200, ANY, "Stored"), (304, "", "")])
         .response_headers(READ_HEADERS)
-        .errors(&[LEADER_ERRORS, KEY_ERRORS, &[ChangesForgotten, KeyNotFound]])
+        .errors(&[LEADER_ERRORS, KEY_ERRORS, &[Compacted, KeyNotFound]])
         .traced(),
     put("/v1/kv/{key}", WriteAnyKey, handler!(put::put), "Sets a key")
         .with_write_defaults()
@@ -144,7 +144,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
             "Bitacora-Staleness-Ms",
             "Bitacora-Next-Cursor",
         ])
-        .errors(&[LEADER_ERRORS, KEY_ERRORS, &[ChangesForgotten]])
+        .errors(&[LEADER_ERRORS, KEY_ERRORS, &[Compacted]])
         .traced(),
     get("/v1/watch", AnyKey, handler!(watch::watch), "The changes of keys, as they happen")
         .class(LongLived)
@@ -152,7 +152,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .headers(feed::RESUME_HEADERS)
         .responses(&[(200, NDJSON, "Changes"), (200, EVENT_STREAM, "Changes")])
         .response_headers(&["Bitacora-Staleness-Ms", "Cache-Control", "X-Accel-Buffering"])
-        .errors(&[KEY_ERRORS, &[BadParameter, ChangesForgotten, NotReady, ShuttingDown, Internal]]),
+        .errors(&[KEY_ERRORS, &[BadParameter, Compacted, NotReady, ShuttingDown, Internal]]),
     get(
         "/v1/history/{key}",
         AnyKey,
@@ -278,7 +278,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         LEADER_ERRORS,
         WRITE_ERRORS,
         KEY_ERRORS,
-        &[LeaseNotFound, LockTaken, TxnFailed, ValueTooLarge],
+        &[LeaseNotFound, LockHeld, TxnFailed, ValueTooLarge],
     ])
     .traced(),
     get(
@@ -351,7 +351,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     )
     .query(members::CHANGE_PARAMS)
     .optional_body(&[(JSON, "TransferRequest")])
-    .responses(&[(200, JSON, "PlanOrHandOver")])
+    .responses(&[(200, JSON, "PlanOrTransfer")])
     .errors(&[LEADER_ERRORS, MEMBERSHIP_ERRORS, JSON_ERRORS]),
     // Tokens.
     get(

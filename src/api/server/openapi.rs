@@ -186,12 +186,12 @@ fn responses(endpoint: &Endpoint) -> Json {
 /// The codes of all errors by status, with those that every endpoint has.
 fn errors(endpoint: &Endpoint) -> BTreeMap<u16, Vec<ErrorCode>> {
     // No connection is left for clients.
-    let mut codes = vec![ErrorCode::Overloaded, ErrorCode::TlsNeeded, ErrorCode::UnknownHost];
+    let mut codes = vec![ErrorCode::Overloaded, ErrorCode::TlsRequired, ErrorCode::UnknownHost];
     if endpoint.permission != Permission::Public {
-        codes.extend([ErrorCode::TokenNeeded, ErrorCode::NotAllowed]);
+        codes.extend([ErrorCode::Unauthenticated, ErrorCode::PermissionDenied]);
     }
     if endpoint.observed.method != "GET" {
-        codes.extend([ErrorCode::CrossOrigin, ErrorCode::BodyEncoded]);
+        codes.extend([ErrorCode::CrossOrigin, ErrorCode::UnsupportedEncoding]);
     }
     codes.extend(endpoint.errors.iter().copied().flatten());
     let mut by_status: BTreeMap<u16, Vec<ErrorCode>> = BTreeMap::new();

@@ -128,7 +128,7 @@ fn router(app: App) -> Router {
     router
         .route(PROPOSE_PATH, post(propose))
         .method_not_allowed_fallback(route("", unknown, handler!(method_not_allowed)))
-        .fallback(route("", unknown, handler!(no_such_route)))
+        .fallback(route("", unknown, handler!(route_not_found)))
         .with_state(app)
 }
 
@@ -159,9 +159,9 @@ pub(super) fn is_peer_message(request: &Request) -> bool {
     request.method() == Method::POST && rpcs.map(|rpc| rpc.path()).any(|known| known == path)
 }
 
-async fn no_such_route(uri: Uri) -> ApiError {
+async fn route_not_found(uri: Uri) -> ApiError {
     let detail = format!("there is no route {}; GET /openapi.json lists all routes", uri.path());
-    ApiError::new(ErrorCode::NoSuchRoute, detail)
+    ApiError::new(ErrorCode::RouteNotFound, detail)
 }
 
 async fn method_not_allowed(method: Method, uri: Uri) -> ApiError {

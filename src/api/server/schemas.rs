@@ -65,8 +65,8 @@ fn responses(generator: &mut SchemaGenerator) -> Json {
     json!({
         "LogLine": {"oneOf": [generator.subschema_for::<log_entry::LogEntryJson>(), error]},
         "Changes": {"oneOf": [generator.subschema_for::<watch::WatchLine>(), error]},
-        "PlanOrHandOver": {"anyOf": [
-            ref_to("Plan"), generator.subschema_for::<members::HandOver>(),
+        "PlanOrTransfer": {"anyOf": [
+            ref_to("Plan"), generator.subschema_for::<members::Transfer>(),
         ]},
     })
 }

@@ -507,7 +507,8 @@ mod tests {
     #[test]
     fn fault_is_reported_only_at_start_and_end() {
         let mut harness = Harness::running();
-        let fault = |left| Fault { kind: "pause".into(), left_ms: Some(left), ..Fault::default() };
+        let fault =
+            |left| Fault { kind: "pause".into(), remaining_ms: Some(left), ..Fault::default() };
         let with_fault = |left: Option<u64>| {
             let mut readings = healthy();
             if let ProbeResult::Responded(heartbeat) = &mut readings[1] {

@@ -82,7 +82,7 @@ fn no_report(input: &DiagnosisInput<'_>, member_report: &MemberReport, reason: &
                     It is read again within 2 seconds; a node without the option \
                     cluster_secret_file needs a restart, and until all nodes have the secret, \
                     insecure=all";
-        return Warning.finding("other_secret", reason, next);
+        return Warning.finding("secret_mismatch", reason, next);
     }
     let otherwise = if input.accepts_writes {
         format!(
@@ -104,7 +104,7 @@ fn no_report(input: &DiagnosisInput<'_>, member_report: &MemberReport, reason: &
          its own entry in --peers, or its --advertise. {otherwise}"
     );
     let what = format!("the node gives no report at {}: {reason}", member_report.member.url);
-    Warning.finding("silent", what, next)
+    Warning.finding("unreachable", what, next)
 }
 
 /// Another node responds at its address, or the right one without its disk.
@@ -127,7 +127,7 @@ fn identity_mismatch(
         };
         let what = "the node lost its disk and rejoins under a new id; until the new member \
                     votes, this voter is missing";
-        return Warning.finding("rejoins", what, next);
+        return Warning.finding("rejoining", what, next);
     }
     if let (None, Some(waits)) = (&report.cluster_id, &report.waiting_for)
         && report.node == member.name.as_str()
@@ -219,7 +219,7 @@ fn not_acknowledging(member_report: &MemberReport, report: &Report) -> CheckResu
         |silence| format!("for {} ms", silence.as_millis()),
     );
     Some(Warning.finding(
-        "unheard",
+        "not_replicating",
         format!("the node responds to HTTP, but has acknowledged nothing to the leader {since}"),
         "check the network between the node and the leader, in both directions; check the node's \
          log output, and whether faults are injected",
@@ -246,8 +246,8 @@ fn one_way_link(_: &MemberReport, report: &Report) -> CheckResult {
 fn incomplete_report(_: &MemberReport, report: &Report) -> CheckResult {
     let measured = [
         ("disk space", report.disk_free_bytes.is_some()),
-        ("CPU", report.runtime_late_p95_ms.is_some()),
-        ("clock", report.clock_unix_ms.is_some()),
+        ("CPU", report.runtime_lag_p95_ms.is_some()),
+        ("clock_skew", report.clock_unix_ms.is_some()),
     ];
     let missing: Vec<_> = measured.iter().filter(|it| !it.1).map(|it| it.0).collect();
     let has_just_started = report.uptime_ms.is_some_and(|uptime| uptime < FIRST_SAMPLE_MS);
@@ -255,7 +255,7 @@ fn incomplete_report(_: &MemberReport, report: &Report) -> CheckResult {
         if has_just_started && report.clock_unix_ms.is_some() { Severity::Note } else { Warning };
     (!missing.is_empty()).then(|| {
         severity.finding(
-            "unexamined",
+            "missing_measurement",
             format!("the node reports no measurement of its {}", missing.join(", ")),
             "run the doctor again in a few seconds; if this stays, check the machine yourself",
         )
@@ -266,7 +266,7 @@ fn faults(member_report: &MemberReport, report: &Report) -> CheckResult {
     let faults = report.faults.as_ref().filter(|faults| !faults.is_empty())?;
     let member = &member_report.member;
     Some(Warning.finding(
-        "fault",
+        "fault_active",
         format!("faults are injected into the node: {}", faults.join("; ")),
         format!(
             "wait until the fault expires, or run bitacora fault heal {} (DELETE {}/v1/faults)",
@@ -306,9 +306,9 @@ fn lagging(member_report: &MemberReport, report: &Report) -> CheckResult {
             && !is_explained
     })?;
     let round_trip = member_report.round_trip.as_secs_f64() * 1e3;
-    let over_network = round_trip - report.runtime_late_worst_ms.unwrap_or_default();
+    let over_network = round_trip - report.runtime_lag_max_ms.unwrap_or_default();
     let (cause, next) =
-        match (hung_sync_ms(report).or(report.sync_usual_ms), report.runtime_late_p95_ms) {
+        match (hung_sync_ms(report).or(report.fsync_p50_ms), report.runtime_lag_p95_ms) {
             (Some(sync), _) if sync >= SYNC_SLOW_MS => (
                 format!("the disk is slow: a sync takes {}", Ms(sync)),
                 "check the disk of the node",
@@ -334,18 +334,18 @@ fn lagging(member_report: &MemberReport, report: &Report) -> CheckResult {
         };
     let (entries, seconds) = (status.lag_entries, status.lag.as_secs());
     let what = format!("the node is {entries} entries and {seconds} s behind; {cause}");
-    Some(Warning.finding("behind", what, next))
+    Some(Warning.finding("lagging", what, next))
 }
 
 fn hung_sync_ms(report: &Report) -> Option<f64> {
-    report.sync_pending_ms.filter(|pending| *pending >= SYNC_HUNG_MS)
+    report.fsync_pending_ms.filter(|pending| *pending >= SYNC_HUNG_MS)
 }
 
 fn slow_disk(_: &MemberReport, report: &Report) -> CheckResult {
     let what = if let Some(pending) = hung_sync_ms(report) {
         format!("the disk is slow or hangs: entries have waited {} for a sync", Ms(pending))
     } else {
-        let sync = report.sync_usual_ms.filter(|sync| *sync >= SYNC_SLOW_MS)?;
+        let sync = report.fsync_p50_ms.filter(|sync| *sync >= SYNC_SLOW_MS)?;
         format!("the disk is slow: a sync of the log usually takes {}", Ms(sync))
     };
     Some(Warning.finding(
@@ -373,7 +373,7 @@ fn low_disk_space(_: &MemberReport, report: &Report) -> CheckResult {
     let is_low = free < (size / LOW_SPACE_DIVISOR).min(SPACE_AMPLE_BYTES);
     (is_low && !report.disk_full).then(|| {
         Warning.finding(
-            "disk_space",
+            "low_disk_space",
             format!("disk space is low: {} of {} MiB are free", free >> 20, size >> 20),
             "free some space before the node has to refuse writes",
         )
@@ -431,9 +431,9 @@ fn short_history(_: &MemberReport, report: &Report) -> CheckResult {
 }
 
 fn cpu_starved(_: &MemberReport, report: &Report) -> CheckResult {
-    let late = report.runtime_late_p95_ms.filter(|late| *late >= TIMER_LAG_MS)?;
+    let late = report.runtime_lag_p95_ms.filter(|late| *late >= TIMER_LAG_MS)?;
     Some(Warning.finding(
-        "cpu",
+        "cpu_starvation",
         format!("too little CPU: one in twenty timers was late by {} or more", Ms(late)),
         "give the node more CPU, or move other programs to another machine",
     ))
@@ -444,10 +444,10 @@ fn clock_skew(member_report: &MemberReport, _: &Report) -> CheckResult {
     let skew_ms = ahead.unsigned_abs();
     // The time of the round trip is the uncertainty of the measurement.
     let tolerance_ms = member_report.round_trip.as_millis().saturating_add(CLOCK_SKEW_MAX_MS);
-    let side = if ahead > 0 { "ahead of" } else { "behind" };
+    let side = if ahead > 0 { "ahead of" } else { "lagging" };
     (u128::from(skew_ms) > tolerance_ms).then(|| {
         Warning.finding(
-            "clock",
+            "clock_skew",
             format!("the clock is {skew_ms} ms {side} that of the queried node"),
             "repair the time synchronization of the machines; the data is safe, but times in the \
              log are misleading",

@@ -19,7 +19,7 @@ pub struct Options {
     pub election_timeout_min_ms: u64,
     /// The options of which only the leader's value applies, with their values.
     #[serde(default)]
-    pub of_leader: BTreeMap<String, String>,
+    pub leader_options: BTreeMap<String, String>,
 }
 
 /// The reported options of each node, with its name.
@@ -39,7 +39,7 @@ pub(super) fn body_limit_mismatch(input: &DiagnosisInput<'_>) -> Option<Finding>
     let (least, most) = (least.body_max_bytes, most.body_max_bytes);
     (least != most).then(|| {
         Severity::Warning.finding(
-            "body_limits",
+            "body_limit_mismatch",
             format!(
                 "{large} accepts bodies of up to {most} bytes from clients, {small} only up to \
                  {least}"
@@ -56,16 +56,16 @@ pub(super) fn body_limit_mismatch(input: &DiagnosisInput<'_>) -> Option<Finding>
 pub(super) fn leader_option_mismatch(input: &DiagnosisInput<'_>) -> Option<Finding> {
     // Older releases do not report these options.
     let (one, known) =
-        reported_options(input).find(|(_, options)| !options.of_leader.is_empty())?;
+        reported_options(input).find(|(_, options)| !options.leader_options.is_empty())?;
     let (name, what) = reported_options(input).find_map(|(other, options)| {
-        known.of_leader.iter().find_map(|(name, value)| {
-            let differs = options.of_leader.get(name).filter(|other| *other != value)?;
+        known.leader_options.iter().find_map(|(name, value)| {
+            let differs = options.leader_options.get(name).filter(|other| *other != value)?;
             Some((name, format!("{name} is {value} at {one}, but {differs} at {other}")))
         })
     })?;
     let next =
         format!("set {name} to the same value on all nodes, so that all leaders behave alike");
-    Some(Severity::Warning.finding("leader_options", what, next))
+    Some(Severity::Warning.finding("option_mismatch", what, next))
 }
 
 /// As leader, one node sends heartbeats too rarely for the election timeout of another node.
@@ -78,7 +78,7 @@ pub(super) fn timing_mismatch(input: &DiagnosisInput<'_>) -> Option<Finding> {
     // `config` has the same rule for a single node.
     (heartbeat.saturating_mul(2) >= timeout).then(|| {
         Severity::Warning.finding(
-            "times",
+            "timeout_mismatch",
             format!(
                 "{slow} sends heartbeats every {heartbeat} ms when it leads, but {hasty} starts an \
                  election after {timeout} ms without one"

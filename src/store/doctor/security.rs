@@ -37,7 +37,7 @@ pub struct ExpiringToken {
     /// Its name.
     pub name: String,
     /// The time that it has left.
-    pub left_ms: u64,
+    pub remaining_ms: u64,
 }
 
 /// The reported settings of each node, with its name.
@@ -57,7 +57,7 @@ pub(super) fn secret_mismatch(members: &[MemberReport]) -> Finding {
     let others = members.iter().filter(|member| member.has_secret_mismatch);
     let others: Vec<_> = others.map(|member| member.member.name.as_str()).collect();
     Severity::Critical.finding(
-        "other_secret",
+        "secret_mismatch",
         format!(
             "the cluster secret of the queried node differs from that of {}",
             others.join(", ")
@@ -99,7 +99,8 @@ pub(super) fn expiring_tokens(input: &DiagnosisInput<'_>) -> Option<Finding> {
     let newest = reports.max_by_key(|report| report.applied_index)?;
     let tokens = &newest.security.as_ref()?.expiring_tokens;
     let name = &tokens.first()?.name;
-    let describe = |it: &ExpiringToken| format!("{} in {}", it.name, hours_or_days(it.left_ms));
+    let describe =
+        |it: &ExpiringToken| format!("{} in {}", it.name, hours_or_days(it.remaining_ms));
     let tokens: Vec<_> = tokens.iter().map(describe).collect();
     Some(Severity::Warning.finding(
         "token_expires",
@@ -124,7 +125,7 @@ pub(super) fn expiring_certificates(_: &MemberReport, report: &Report) -> Option
     let describe = |(name, at_ms): (&str, Option<u64>)| match at_ms?.checked_sub(now_ms) {
         None => Some(format!("{name} has expired")),
         Some(CERTIFICATE_WARNING_MS..) => None,
-        Some(left_ms) => Some(format!("{name} expires in {}", hours_or_days(left_ms))),
+        Some(remaining_ms) => Some(format!("{name} expires in {}", hours_or_days(remaining_ms))),
     };
     let expiries = [
         ("a certificate in tls_cert", security.tls_cert_expires_unix_ms),
@@ -186,7 +187,7 @@ pub(super) fn unfinished_secret_rotation(input: &DiagnosisInput<'_>) -> Option<F
         "the cluster secret is being changed: {}",
         reported_security(input).map(describe).collect::<Vec<_>>().join("; ")
     );
-    Some(Severity::Note.finding("secret_changes", what, next_rotation_step(input, one)))
+    Some(Severity::Note.finding("secret_rotation", what, next_rotation_step(input, one)))
 }
 
 /// `one` is a node with the most keys.
@@ -275,7 +276,7 @@ mod tests {
         let members: Vec<_> = reported_security.into_iter().zip(1..).map(member).collect();
         let found =
             find(&DiagnosisInput { cluster: "c", members: &members, accepts_writes: true })?;
-        Some((found.code, format!("{}. {}", found.what, found.next)))
+        Some((found.code, format!("{}. {}", found.message, found.action)))
     }
 
     #[test]

@@ -330,7 +330,7 @@ mod tests {
         let mut revoked = BTreeSet::new();
         let mut is_denied = |line: &str| is_denied(line.as_bytes(), &mut revoked).unwrap();
         let put = r#"{"index":7,"kind":"put","key":"k","value":"v","token":"ci","token_id":"07"}"#;
-        let end = r#"{"index":8,"kind":"token","end":"07","why":"revoked","token_id":"00"}"#;
+        let end = r#"{"index":8,"kind":"token","end":"07","reason":"revoked","token_id":"00"}"#;
         assert!(!is_denied(put) && !is_denied(end) && is_denied(put));
         // A revoked token cannot revoke another one.
         assert!(is_denied(r#"{"index":9,"kind":"token","end":"00","token_id":"07"}"#));

@@ -1,7 +1,7 @@
 //! `bitacora verify`: tests whether a cluster upholds its guarantees. It sends traffic, records the
 //! responses, and compares them with the logs and the keys of all nodes.
 //!
-//! With `--judge` it checks a saved history instead.
+//! With `--check` it checks a saved history instead.
 
 mod collect;
 mod faults;
@@ -39,7 +39,7 @@ const OPERATIONS_MIN: usize = 100;
 
 /// Verifies a cluster or a history.
 pub async fn verify(args: VerifyArgs) -> Result<Exit, CliError> {
-    let report = if let Some(file) = &args.judge {
+    let report = if let Some(file) = &args.check {
         check_saved_history(file)?
     } else {
         // The first signal stops the traffic, which is then checked.

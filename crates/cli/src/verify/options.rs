@@ -13,7 +13,7 @@ Examples:
   bitacora verify --for 5m --history run.jsonl
   bitacora verify --faults               also partition and pause nodes
   bitacora verify --faults=crash         also kill a node, which must be restarted
-  bitacora verify --judge run.jsonl      check a saved history
+  bitacora verify --check run.jsonl      check a saved history
 
 Exit codes of this command:
   0   all checks passed
@@ -27,7 +27,7 @@ Exit codes of this command:
 pub struct VerifyArgs {
     /// Check a history saved by an earlier run
     #[arg(long, value_name = "FILE", conflicts_with_all = ["faults", "history", "keep"])]
-    pub(super) judge: Option<PathBuf>,
+    pub(super) check: Option<PathBuf>,
     /// Duration of the workload, from 1s to 60m. Extended up to four times for a slow cluster
     #[arg(long = "for", value_name = "DURATION", default_value = "30s")]
     #[arg(value_parser = parse_run_duration)]

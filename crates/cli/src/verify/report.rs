@@ -71,7 +71,7 @@ impl Report {
         lines.push(format!("\n{message}"));
         lines.extend(history_file.map(|history_file| {
             format!(
-                "The history is in {history_file}; `bitacora verify --judge {history_file}` \
+                "The history is in {history_file}; `bitacora verify --check {history_file}` \
                      checks it again."
             )
         }));

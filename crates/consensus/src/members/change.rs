@@ -18,7 +18,7 @@ use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
 use super::Cluster;
-use super::plan::{self, ChangePlan, MembershipChange, NoSuchMember};
+use super::plan::{self, ChangePlan, MemberNotFound, MembershipChange};
 use crate::followers::{Liveness, MemberStatus};
 use crate::leadership::transfer::TransferError;
 use crate::raft::{
@@ -52,7 +52,7 @@ pub enum ChangeError {
     InProgress,
     /// There is no member with that name.
     #[error(transparent)]
-    NoSuchMember(#[from] NoSuchMember),
+    MemberNotFound(#[from] MemberNotFound),
     /// It would do harm, or is not possible.
     #[error("{}", .0.refusal_reason())]
     Refused(Box<ChangePlan>),
@@ -81,7 +81,7 @@ impl Cluster {
     /// `deadline`.
     ///
     /// # Errors
-    /// [`ChangeError::NotLeader`], [`ChangeError::NoSuchMember`].
+    /// [`ChangeError::NotLeader`], [`ChangeError::MemberNotFound`].
     pub async fn plan_change(
         &self,
         change: &MembershipChange,

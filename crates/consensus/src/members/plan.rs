@@ -96,7 +96,7 @@ impl ChangePlan {
 /// There is no member with this name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("there is no member called {name}; the members are {members}")]
-pub struct NoSuchMember {
+pub struct MemberNotFound {
     /// The given name.
     pub name: NodeName,
     /// The names of the members.
@@ -110,7 +110,7 @@ pub struct NoSuchMember {
 pub fn plan(
     change: &MembershipChange,
     members: &[MemberStatus],
-) -> Result<ChangePlan, NoSuchMember> {
+) -> Result<ChangePlan, MemberNotFound> {
     let mut plan = ChangePlan {
         change: describe(change),
         before: ClusterHealth::from_members(members),
@@ -141,11 +141,11 @@ fn describe(change: &MembershipChange) -> String {
 fn find_by_name<'a>(
     members: &'a [MemberStatus],
     name: &NodeName,
-) -> Result<Vec<&'a MemberStatus>, NoSuchMember> {
+) -> Result<Vec<&'a MemberStatus>, MemberNotFound> {
     let found: Vec<_> = members.iter().filter(|member| member.name == *name).collect();
     if found.is_empty() {
         let members: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
-        return Err(NoSuchMember { name: name.clone(), members: members.join(", ") });
+        return Err(MemberNotFound { name: name.clone(), members: members.join(", ") });
     }
     Ok(found)
 }
@@ -181,7 +181,7 @@ impl ChangePlan {
         &mut self,
         members: &[MemberStatus],
         name: &NodeName,
-    ) -> Result<Vec<MemberStatus>, NoSuchMember> {
+    ) -> Result<Vec<MemberStatus>, MemberNotFound> {
         let found = find_by_name(members, name)?;
         let Some(learner) = found.iter().find(|member| !member.is_voter) else {
             self.add_objection(false, format!("{name} is a voter already"));
@@ -208,7 +208,7 @@ impl ChangePlan {
         &mut self,
         members: &[MemberStatus],
         name: &NodeName,
-    ) -> Result<Vec<MemberStatus>, NoSuchMember> {
+    ) -> Result<Vec<MemberStatus>, MemberNotFound> {
         let found = find_by_name(members, name)?;
         if found.iter().any(|member| member.is_voter)
             && found.iter().any(|member| !member.is_voter && !member.is_dead())
@@ -236,7 +236,7 @@ impl ChangePlan {
         members: &[MemberStatus],
         old: &NodeName,
         new: &NodeName,
-    ) -> Result<Vec<MemberStatus>, NoSuchMember> {
+    ) -> Result<Vec<MemberStatus>, MemberNotFound> {
         let (going, coming) = (find_by_name(members, old)?, find_by_name(members, new)?);
         let voter = going.iter().find(|member| member.is_voter);
         let learner = coming.iter().find(|member| !member.is_voter);

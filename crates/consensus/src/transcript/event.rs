@@ -195,7 +195,7 @@ impl Event<'_> {
             Self::PeerLost { is_reminder: true, .. } => "peer_still_lost",
             Self::PeerLost { .. } => "peer_lost",
             Self::PeerBack { .. } => "peer_back",
-            Self::LeadershipTransfer(_) => "hand_over",
+            Self::LeadershipTransfer(_) => "leadership_transfer",
         }
     }
 

@@ -77,7 +77,9 @@ impl Access {
             | (_, Permission::Public)
             | (Self::Token(..), Permission::Authenticated) => return Ok(()),
             (Self::Certificate(_), _) if permission != Permission::Admin => return Ok(()),
-            (Self::Anonymous, _) => return Err(token_needed_error("this request needs a token")),
+            (Self::Anonymous, _) => {
+                return Err(unauthenticated_error("this request needs a token"));
+            }
             (_, Permission::ReadAllKeys) => return self.check_keys(Right::Read, &KeyRange::all()),
             (Self::Token(_, token), _) if token.rights.admin => return Ok(()),
             (Self::Token(_, token), Permission::Metrics) if token.rights.metrics => return Ok(()),
@@ -93,17 +95,17 @@ impl Access {
             (_, _) => "admin",
         };
         let detail = format!("this needs a token with the right {missing}");
-        Err(ApiError::new(ErrorCode::NotAllowed, detail))
+        Err(ApiError::new(ErrorCode::PermissionDenied, detail))
     }
 
     /// Whether the client has a right for these keys.
     pub(crate) fn check_keys(&self, right: Right, keys: &KeyRange) -> Result<(), ApiError> {
         match self {
             Self::AuthDisabled | Self::Admin(_) | Self::Node(_) | Self::Certificate(_) => Ok(()),
-            Self::Anonymous => Err(token_needed_error("this request needs a token")),
+            Self::Anonymous => Err(unauthenticated_error("this request needs a token")),
             Self::Token(_, token) if keys.is_allowed(right, &token.rights) => Ok(()),
             Self::Token(..) => {
-                Err(StoreError::NotAllowed(Denied::Keys { right, keys: keys.clone() }).into())
+                Err(StoreError::PermissionDenied(Denied::Keys { right, keys: keys.clone() }).into())
             }
         }
     }
@@ -119,7 +121,7 @@ impl Access {
                 _ => app.store.token(*id).is_some(),
             },
         };
-        if is_valid { Ok(()) } else { Err(StoreError::NotAllowed(Denied::ExpiredOrRevoked)) }
+        if is_valid { Ok(()) } else { Err(StoreError::PermissionDenied(Denied::ExpiredOrRevoked)) }
     }
 
     /// Waits until [`Self::revalidate`] fails, for a request that has no deadline.
@@ -135,7 +137,7 @@ impl Access {
     /// Waits until the token has expired or was revoked.
     pub(crate) async fn wait_until_revoked(&self, app: &App) -> StoreError {
         loop {
-            if let error @ StoreError::NotAllowed(_) = self.wait_until_invalid(app).await {
+            if let error @ StoreError::PermissionDenied(_) = self.wait_until_invalid(app).await {
                 return error;
             }
         }
@@ -151,7 +153,7 @@ impl Access {
         let may_read = |keys: &KeyRange| keys.is_allowed(Right::Read, &token.rights);
         if lease.owner != Owner::from(&token.name) && !may_read(&KeyRange::all()) {
             let keys = KeyRange::all();
-            return Err(StoreError::NotAllowed(Denied::Keys { right: Right::Read, keys }));
+            return Err(StoreError::PermissionDenied(Denied::Keys { right: Right::Read, keys }));
         }
         lease.keys.retain(|key| may_read(&key.into()));
         Ok(lease)
@@ -170,13 +172,13 @@ impl Access {
 }
 
 /// The error for a request without a valid token.
-pub(crate) fn token_needed_error(reason: &str) -> ApiError {
+pub(crate) fn unauthenticated_error(reason: &str) -> ApiError {
     let detail = format!(
         "{reason}. Send the header Authorization: Bearer TOKEN; `bitacora login` does that for the \
          command line. An administrator creates tokens with `bitacora token create`"
     );
     let scheme = axum::http::header::WWW_AUTHENTICATE;
-    ApiError::new(ErrorCode::TokenNeeded, detail).with_header(scheme, "Bearer")
+    ApiError::new(ErrorCode::Unauthenticated, detail).with_header(scheme, "Bearer")
 }
 
 /// Keys that a client has named (AC1).

@@ -10,7 +10,7 @@ use bitacora_security::token::TokenText;
 use bitacora_types::TokenId;
 use tokio::time::{Instant, sleep};
 
-use super::access::{Access, DATA_MAX_AGE, Permission, token_needed_error};
+use super::access::{Access, DATA_MAX_AGE, Permission, unauthenticated_error};
 use super::policy::AuthPolicy;
 use crate::api::App;
 use crate::api::common::error::ApiError;
@@ -33,8 +33,8 @@ pub(crate) fn parse_authorization(headers: &HeaderMap) -> Result<Option<TokenTex
     match text {
         Some((_, text)) if all.next().is_none() => TokenText::parse(text.trim())
             .map(Some)
-            .map_err(|reason| token_needed_error(&reason.to_string())),
-        _ => Err(token_needed_error("expected one header Authorization with the scheme Bearer")),
+            .map_err(|reason| unauthenticated_error(&reason.to_string())),
+        _ => Err(unauthenticated_error("expected one header Authorization with the scheme Bearer")),
     }
 }
 
@@ -57,7 +57,9 @@ pub(crate) async fn resolve_access(
     let (id, may_wait) = (TokenId::new(text.id()), permission != Permission::Public);
     let deadline = Instant::now() + if may_wait { CATCH_UP_TIMEOUT } else { Duration::ZERO };
     let unknown = || {
-        token_needed_error("this token is not valid: it has expired, was revoked or never existed")
+        unauthenticated_error(
+            "this token is not valid: it has expired, was revoked or never existed",
+        )
     };
     if id == TokenId::ADMIN {
         return find_admin_key(&app.auth, &text).map(Access::Admin).ok_or_else(unknown);

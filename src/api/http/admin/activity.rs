@@ -125,7 +125,7 @@ fn recent_vote(record: &VoteRecord) -> RecentVote {
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Activities<'a> {
-    asked: &'a str,
+    served_by: &'a str,
     /// Where the web UI may send its requests if this node fails.
     origins: Vec<String>,
     nodes: Vec<MemberActivity<'a>>,
@@ -139,7 +139,7 @@ struct MemberActivity<'a> {
     role: MemberRole,
     #[schemars(with = "Option<Activity>")]
     activity: Option<Box<RawValue>>,
-    why_not: Option<String>,
+    error: Option<String>,
 }
 
 /// `GET /v1/cluster/activity`: this node queries all members. It needs no leader.
@@ -158,7 +158,7 @@ pub(crate) async fn cluster_activity(State(app): State<App>) -> Result<Response,
         let members = app.store.status().members;
         let nodes = join_all(members.iter().map(|member| member_activity(&app, member))).await;
         let text = Bytes::from(serde_json::to_vec(&Activities {
-            asked: app.node_info.name.as_str(),
+            served_by: app.node_info.name.as_str(),
             origins: web_ui::member_origins(&app).iter().map(ToString::to_string).collect(),
             nodes,
         })?);
@@ -170,7 +170,7 @@ pub(crate) async fn cluster_activity(State(app): State<App>) -> Result<Response,
 }
 
 async fn member_activity<'a>(app: &App, member: &'a Arc<Member>) -> MemberActivity<'a> {
-    let (activity, why_not) = match fetch_activity(app, member).await {
+    let (activity, error) = match fetch_activity(app, member).await {
         Ok(activity) => (Some(activity), None),
         Err(error) => (None, Some(error)),
     };
@@ -180,7 +180,7 @@ async fn member_activity<'a>(app: &App, member: &'a Arc<Member>) -> MemberActivi
         url: app.auth.client_url(&member.client_url),
         role: MemberRole::from_member(member),
         activity,
-        why_not,
+        error,
     }
 }
 

@@ -71,7 +71,7 @@ pub(crate) struct Heartbeat {
 pub(crate) struct DiskStatus {
     free_bytes: u64,
     reserve_bytes: u64,
-    short: bool,
+    low_space: bool,
 }
 
 /// The members, as the leader or the responding node sees them.
@@ -81,11 +81,11 @@ pub(crate) struct Cluster {
     cluster_id: String,
     leader: Option<NodeName>,
     term: u64,
-    asked: NodeName,
+    served_by: NodeName,
     view: View,
-    takes_writes: Option<bool>,
+    writable: Option<bool>,
     /// How many more voters can fail before writes stop.
-    may_fail: Option<usize>,
+    fault_tolerance: Option<usize>,
     members: Vec<ClusterMember>,
 }
 
@@ -104,7 +104,7 @@ pub(crate) struct ClusterMember {
     peer_url: String,
     role: MemberRole,
     reachable: Option<bool>,
-    counts: Option<bool>,
+    healthy: Option<bool>,
     match_index: Option<u64>,
     lag_entries: Option<u64>,
     catch_up: Option<CatchUp>,
@@ -181,7 +181,7 @@ pub(crate) async fn heartbeat(State(app): State<App>) -> axum::Json<Heartbeat> {
         disk: Some(DiskStatus {
             free_bytes: disk.free,
             reserve_bytes: disk.reserve,
-            short: disk.level != SpaceLevel::Enough,
+            low_space: disk.level != SpaceLevel::Enough,
         }),
         waiting_for: None,
     })
@@ -207,9 +207,8 @@ pub(super) fn local_view(app: &App) -> Cluster {
     let seen = app.store.member_statuses(&status, app.store.leader_lease());
     // Only a leader with a majority has current data. The data of another node may be old.
     let is_confirmed = seen.is_some() && app.store.readiness().is_ok();
-    let takes_writes = is_confirmed && !app.store.is_state_full();
-    let health =
-        seen.as_ref().filter(|_| takes_writes).map(|seen| ClusterHealth::from_members(seen));
+    let writable = is_confirmed && !app.store.is_state_full();
+    let health = seen.as_ref().filter(|_| writable).map(|seen| ClusterHealth::from_members(seen));
     let find_status = |member: &Member| seen.iter().flatten().find(|seen| seen.node == member.node);
     let members: Vec<_> =
         status.members.iter().map(|one| member(app, one, find_status(one))).collect();
@@ -217,13 +216,13 @@ pub(super) fn local_view(app: &App) -> Cluster {
         cluster_id: app.store.identity().cluster.to_string(),
         leader: leader(app, &status),
         term: status.term.get(),
-        asked: app.node_info.name.clone(),
+        served_by: app.node_info.name.clone(),
         view: if is_confirmed { View::Leader } else { View::Own },
-        takes_writes: health
+        writable: health
             .as_ref()
             .map(ClusterHealth::accepts_writes)
             .or(is_confirmed.then_some(false)),
-        may_fail: health.map(|health| health.failure_tolerance()),
+        fault_tolerance: health.map(|health| health.failure_tolerance()),
         members,
     }
 }
@@ -238,7 +237,7 @@ fn member(app: &App, member: &Member, status: Option<&MemberStatus>) -> ClusterM
         peer_url: member.url.to_string(),
         role: MemberRole::from_member(member),
         reachable: status.map(MemberStatus::is_alive),
-        counts: status.map(MemberStatus::is_healthy),
+        healthy: status.map(MemberStatus::is_healthy),
         match_index: status.and_then(|status| status.matched).map(Index::get),
         lag_entries: status.and_then(MemberStatus::known_lag_entries),
         catch_up: status.and_then(|status| status.catch_up),

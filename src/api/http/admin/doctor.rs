@@ -51,12 +51,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Diagnosis {
     status: Severity,
-    asked: NodeName,
+    served_by: NodeName,
     cluster_id: String,
     leader: Option<NodeName>,
     term: u64,
-    takes_writes: bool,
-    may_fail: Option<usize>,
+    writable: bool,
+    fault_tolerance: Option<usize>,
     findings: Vec<Finding>,
     nodes: Vec<DiagnosedMember>,
 }
@@ -66,8 +66,8 @@ pub(crate) struct DiagnosedMember {
     name: NodeName,
     url: String,
     role: MemberRole,
-    answers: bool,
-    acknowledges: Option<bool>,
+    reachable: bool,
+    replicating: Option<bool>,
     lag_entries: Option<u64>,
     catch_up: Option<CatchUp>,
     last_ack_ms: Option<f64>,
@@ -75,7 +75,7 @@ pub(crate) struct DiagnosedMember {
     clock_ahead_ms: Option<i64>,
     report: Option<Report>,
     /// Why there is no report.
-    why_not: Option<String>,
+    error: Option<String>,
 }
 
 fn ms(duration: Duration) -> f64 {
@@ -127,16 +127,16 @@ pub(super) fn local_report(app: &App) -> Report {
             .filter(|it| it.at.elapsed() < SHORTAGE_WINDOW)
             .map(|it| format!("{} exceeds its share of the {}", it.tenant, it.resource)),
         snapshot: app.store.incoming_snapshot(),
-        sync_usual_ms: syncs.map(|stats| ms(stats.median)),
-        sync_worst_ms: syncs.map(|stats| ms(stats.max)),
-        sync_pending_ms: app.store.sync_pending().map(ms),
-        runtime_late_p95_ms: lateness.map(|stats| ms(stats.p95)),
-        runtime_late_worst_ms: lateness.map(|stats| ms(stats.max)),
+        fsync_p50_ms: syncs.map(|stats| ms(stats.median)),
+        fsync_max_ms: syncs.map(|stats| ms(stats.max)),
+        fsync_pending_ms: app.store.sync_pending().map(ms),
+        runtime_lag_p95_ms: lateness.map(|stats| ms(stats.p95)),
+        runtime_lag_max_ms: lateness.map(|stats| ms(stats.max)),
         options: Some(Options {
             body_max_bytes: app.config.limits.body_max_bytes,
             heartbeat_interval_ms: whole_ms(timing.heartbeat_interval),
             election_timeout_min_ms: whole_ms(timing.election_timeout_min),
-            of_leader: app.config.leader_decided_options(),
+            leader_options: app.config.leader_decided_options(),
         }),
         faults: app.fault_injector.as_ref().map(FaultInjector::describe_active),
         security: Some(security(app)),
@@ -149,7 +149,7 @@ fn security(app: &App) -> Security {
     let (expiring, now_ms) = (app.store.expiring_tokens(), app.store.wall_unix_ms());
     let describe = |token: &Arc<Token>| ExpiringToken {
         name: token.name.to_string(),
-        left_ms: token.expiry.unix_ms.saturating_sub(now_ms),
+        remaining_ms: token.expiry.unix_ms.saturating_sub(now_ms),
     };
     let Expiries { tls_cert, client_ca } =
         app.auth.keyring().map(Keyring::expiries).unwrap_or_default();
@@ -207,12 +207,12 @@ async fn diagnose_cluster(app: &App, remaining: Duration) -> Diagnosis {
     };
     Diagnosis {
         status: found.status,
-        asked: app.node_info.name.clone(),
+        served_by: app.node_info.name.clone(),
         cluster_id: cluster.clone(),
         leader: leader.map(|leader| leader.name.clone()),
         term: status.term.get(),
-        takes_writes: found.accepts_writes,
-        may_fail: found.fault_tolerance,
+        writable: found.accepts_writes,
+        fault_tolerance: found.fault_tolerance,
         findings: found.findings,
         nodes: reports.iter().map(|one| diagnosed_member(app, one, &cluster)).collect(),
     }
@@ -322,14 +322,14 @@ fn diagnosed_member(app: &App, member_report: &MemberReport, cluster: &str) -> D
         name: member.name.clone(),
         url: if app.auth.requires_auth() { url.with_tls() } else { url.to_string() },
         role: MemberRole::from_member(member),
-        answers: is_present,
-        acknowledges: seen.map(MemberStatus::is_alive),
+        reachable: is_present,
+        replicating: seen.map(MemberStatus::is_alive),
         lag_entries: lag,
         catch_up: seen.and_then(|seen| seen.catch_up),
         last_ack_ms: seen.and_then(|seen| seen.since_last_contact).map(ms),
         round_trip_ms: ms(member_report.round_trip),
         clock_ahead_ms: member_report.clock_ahead_ms,
         report: member_report.report.as_ref().ok().cloned(),
-        why_not: member_report.report.as_ref().err().cloned(),
+        error: member_report.report.as_ref().err().cloned(),
     }
 }

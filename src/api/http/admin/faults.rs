@@ -101,15 +101,15 @@ pub(crate) struct Fault {
     delay_ms: Option<u64>,
     percent: Option<u8>,
     r#in: Option<PanicSite>,
-    left_ms: Option<u64>,
+    remaining_ms: Option<u64>,
 }
 
 #[skip_serializing_none]
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct FaultList {
     node: NodeName,
-    began: Option<Fault>,
-    ended: Option<Vec<Fault>>,
+    injected: Option<Fault>,
+    healed: Option<Vec<Fault>>,
     active: Vec<Fault>,
 }
 
@@ -136,7 +136,7 @@ async fn route(app: &App, request: Request) -> Result<Served<Bytes>, ApiError> {
     let named = members.iter().filter(|member| member.name.as_str() == name);
     let Some(member) = named.min_by_key(|member| member.is_voter) else {
         let detail = format!("there is no member called {name}; GET /v1/cluster lists them");
-        return Err(ApiError::new(ErrorCode::NoSuchMember, detail));
+        return Err(ApiError::new(ErrorCode::MemberNotFound, detail));
     };
     let remaining = deadline.saturating_duration_since(Instant::now());
     let response = forward::send_to_member(app, member, (head.method, PATH, body), remaining).await;
@@ -156,7 +156,7 @@ pub(crate) async fn list(State(app): State<App>, request: Request) -> Result<Res
         return Ok(response);
     }
     let (name, active) = (app.node_info.name.clone(), injector.active_faults());
-    Ok(axum::Json(FaultList { node: name, began: None, ended: None, active }).into_response())
+    Ok(axum::Json(FaultList { node: name, injected: None, healed: None, active }).into_response())
 }
 
 /// `DELETE /v1/faults`: ends all faults.
@@ -165,11 +165,16 @@ pub(crate) async fn heal(State(app): State<App>, request: Request) -> Result<Res
     if let Served::Forwarded(response) = route(&app, request).await? {
         return Ok(response);
     }
-    let ended: Vec<_> = injector.faults.clear().iter().map(to_fault_json).collect();
-    tracing::warn!(event = "faults_ended", ended = %to_json(&ended), "injected faults have ended");
+    let healed: Vec<_> = injector.faults.clear().iter().map(to_fault_json).collect();
+    tracing::warn!(event = "faults_ended", healed = %to_json(&healed), "injected faults have ended");
     let name = app.node_info.name.clone();
-    Ok(axum::Json(FaultList { node: name, began: None, ended: Some(ended), active: Vec::new() })
-        .into_response())
+    Ok(axum::Json(FaultList {
+        node: name,
+        injected: None,
+        healed: Some(healed),
+        active: Vec::new(),
+    })
+    .into_response())
 }
 
 /// `POST /v1/faults`: starts a fault.
@@ -183,12 +188,13 @@ pub(crate) async fn inject(State(app): State<App>, request: Request) -> Result<R
     let members = app.store.status().members;
     let (effect, fault_duration) =
         FaultParser { body, members: &members, me: &app.node_info.name }.parse()?;
-    let began = to_fault_json(&ActiveFault { effect: effect.clone(), remaining: fault_duration });
-    tracing::warn!(event = "fault_begins", fault = %to_json(&began), "injecting a fault");
+    let injected =
+        to_fault_json(&ActiveFault { effect: effect.clone(), remaining: fault_duration });
+    tracing::warn!(event = "fault_begins", fault = %to_json(&injected), "injecting a fault");
     injector.metrics.start.set_unix_ms(injector.clock.wall_unix_ms());
     start_fault(&app, injector, effect, fault_duration);
     let (name, active) = (app.node_info.name.clone(), injector.active_faults());
-    Ok(axum::Json(FaultList { node: name, began: Some(began), ended: None, active })
+    Ok(axum::Json(FaultList { node: name, injected: Some(injected), healed: None, active })
         .into_response())
 }
 
@@ -257,7 +263,7 @@ fn to_fault_json(ActiveFault { effect, remaining }: &ActiveFault) -> Fault {
         delay_ms: effect.delay().map(whole_ms),
         percent: effect.drop_percent(),
         r#in: effect.panic_site(),
-        left_ms: (effect.kind() != FaultKind::Crash).then(|| whole_ms(*remaining)),
+        remaining_ms: (effect.kind() != FaultKind::Crash).then(|| whole_ms(*remaining)),
     }
 }
 

@@ -45,7 +45,7 @@ struct ChangeParams {
 
 /// A completed transfer of leadership.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct HandOver {
+pub(crate) struct Transfer {
     change: String,
     dry_run: bool,
     done: bool,
@@ -119,7 +119,7 @@ pub(crate) async fn transfer_leadership(
                 let names: Vec<_> = status.members.iter().map(|m| m.name.as_str()).collect();
                 let names = names.join(", ");
                 let detail = format!("there is no member called {to}; the members are {names}");
-                return Err(ApiError::new(ErrorCode::NoSuchMember, detail));
+                return Err(ApiError::new(ErrorCode::MemberNotFound, detail));
             }
             let Some(member) = named.find(|member| member.is_voter) else {
                 let detail = format!(
@@ -141,9 +141,9 @@ pub(crate) async fn transfer_leadership(
     Ok(transfer_response(&from, &next, app.store.status().term.get()).into_response())
 }
 
-fn transfer_response(from: &NodeName, to: &NodeName, term: u64) -> axum::Json<HandOver> {
+fn transfer_response(from: &NodeName, to: &NodeName, term: u64) -> axum::Json<Transfer> {
     let change = format!("{to} leads");
-    axum::Json(HandOver {
+    axum::Json(Transfer {
         change,
         dry_run: false,
         done: true,

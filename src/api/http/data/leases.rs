@@ -53,8 +53,8 @@ struct GrantRequest {
 pub(crate) struct Lease {
     lease: String,
     ttl_ms: u64,
-    left_ms: u64,
-    keys_count: u32,
+    remaining_ms: u64,
+    key_count: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     keys: Option<Vec<KeyFields>>,
 }
@@ -188,8 +188,8 @@ fn to_lease_json(lease: &LeaseReport) -> Lease {
     Lease {
         lease: lease.id.to_string(),
         ttl_ms: whole_ms(lease.ttl),
-        left_ms: whole_ms(lease.remaining),
-        keys_count: lease.keys_len,
+        remaining_ms: whole_ms(lease.remaining),
+        key_count: lease.keys_len,
         keys,
     }
 }

@@ -78,7 +78,7 @@ pub(crate) struct LockClient {
 /// The holder of a lock, and then the clients that wait for it.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct LockQueue {
-    line: Vec<LockClient>,
+    queue: Vec<LockClient>,
 }
 
 /// `POST /v1/locks/{name}`.
@@ -166,10 +166,10 @@ async fn wait(
         Ok(Served::Forwarded(response)) => Ok(response),
         Ok(Served::Local(client)) => Ok(receipt::json_response(to_json(&lock_client(&client)))),
         Err(error) => Err(match error.code() {
-            ErrorCode::LockTaken if lock_request.ttl_ms.is_none() => {
+            ErrorCode::LockHeld if lock_request.ttl_ms.is_none() => {
                 error.with_outcome(WriteOutcome::Applied)
             }
-            ErrorCode::LockTaken | ErrorCode::LeaseNotFound => error,
+            ErrorCode::LockHeld | ErrorCode::LeaseNotFound => error,
             _ if is_enqueued.load(Ordering::Relaxed) => error.with_outcome(WriteOutcome::Unknown),
             _ => error,
         }),
@@ -256,8 +256,8 @@ pub(crate) async fn get_queue(State(app): State<App>, head: Parts) -> Result<Res
         bytes <= LISTED_MAX_BYTES
     };
     let queue = app.store.lock_queue(name.as_bytes())?;
-    let line = queue.iter().take_while(fits).map(lock_client).collect();
-    Ok(receipt::json_response(to_json(&LockQueue { line })))
+    let queue = queue.iter().take_while(fits).map(lock_client).collect();
+    Ok(receipt::json_response(to_json(&LockQueue { queue })))
 }
 
 /// The name of a lock, and the keys of the clients in its queue.

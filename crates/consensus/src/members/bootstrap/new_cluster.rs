@@ -558,6 +558,7 @@ pub(crate) fn handle_repeated_join(
 
 #[cfg(test)]
 mod tests {
+    use bitacora_config::JoinAs;
     use std::collections::BTreeMap;
 
     use bitacora_config::Peer;

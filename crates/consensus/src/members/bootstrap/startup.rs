@@ -173,13 +173,13 @@ pub(super) async fn distribute_identities(
     report: impl Fn(&str),
 ) {
     let me = identity.members.iter().find(|member| member.node == identity.node);
-    let founder = me.map(|me| me.url.to_string()).unwrap_or_default();
+    let bootstrap_node = me.map(|me| me.url.to_string()).unwrap_or_default();
     loop {
         let mut failed = None;
         for member in identity.members.iter().filter(|member| member.node != identity.node) {
             let request = ControlRequest::Join {
                 cluster_id: identity.cluster.to_string(),
-                bootstrap_node: founder.clone(),
+                bootstrap_node: bootstrap_node.clone(),
                 members: identity.members.iter().map(MemberRecord::from).collect(),
                 assigned_id: member.node.get(),
             };
