@@ -121,7 +121,7 @@ fn flags_override_the_environment_which_overrides_the_file() {
         assert_eq!(config.backups.kept, 8);
         assert_eq!(config.http_threads, 9);
     });
-    let config = load(&parse_flags("--log-format text --request-timeout-ms 250"), []).unwrap();
+    let config = load(&parse_flags("--log-format text --request-timeout 250ms"), []).unwrap();
     assert_eq!(config.telemetry.log_format, LogFormat::Text);
     assert_eq!(config.limits.request_timeout, Duration::from_millis(250));
 }
@@ -179,8 +179,8 @@ fn variables_of_an_orchestrator_or_of_the_command_line_are_not_options() {
 fn all_violations_are_reported_at_once_with_their_sources() {
     let error = load_error(&[
         ("BITACORA_LISTEN", "127.0.0.1:0"),
-        ("BITACORA_HEARTBEAT_INTERVAL_MS", "250"),
-        ("BITACORA_ELECTION_TIMEOUT_MAX_MS", "100"),
+        ("BITACORA_HEARTBEAT_INTERVAL", "250ms"),
+        ("BITACORA_ELECTION_TIMEOUT_MAX", "100ms"),
         ("BITACORA_MEMORY_MAX_BYTES", "67108863"),
         ("BITACORA_BACKUPS_KEPT", "0"),
         ("BITACORA_LOG_LEVEL", "loud"),
@@ -189,8 +189,8 @@ fn all_violations_are_reported_at_once_with_their_sources() {
     ]);
     for expected in [
         "BITACORA_LISTEN: expected an address and a port from 1 to 65535",
-        "BITACORA_HEARTBEAT_INTERVAL_MS and election_timeout_min_ms (default): expected",
-        "environment BITACORA_ELECTION_TIMEOUT_MAX_MS: expected the minimum",
+        "BITACORA_HEARTBEAT_INTERVAL and election_timeout_min (default): expected",
+        "environment BITACORA_ELECTION_TIMEOUT_MAX: expected the minimum",
         "BITACORA_MEMORY_MAX_BYTES: expected 0 or at least 67108864, found 67108863",
         "a whole number of backups from 1 to 1000000, found \"0\"",
         "BITACORA_LOG_LEVEL: expected error, warn",
@@ -411,4 +411,24 @@ fn invalid_legacy_variables_are_reported_by_name() {
         ("MIN_CONFIRMACIONES_REQUERIDAS", "2"),
     ]);
     assert!(too_many.contains("expected at most the 1 SEGUIDORES, found 2"), "{too_many}");
+}
+
+#[test]
+fn sizes_and_durations_have_units() {
+    let config = load(&parse_flags("--memory-max-bytes 4GiB --backup-interval 2h"), []).unwrap();
+    assert_eq!(
+        (config.limits.memory_max_bytes, config.backups.interval.as_secs()),
+        (4 << 30, 7200)
+    );
+    let error = load(&parse_flags("--drain-timeout 500 --log-keep-bytes 4x"), []).unwrap_err();
+    for part in ["(ms, s, m, h, d) from 1ms to 1h", "a size (B, KiB, MiB, GiB), found"] {
+        assert!(error.to_string().contains(part), "{error}");
+    }
+}
+
+#[test]
+fn an_https_url_is_accepted_only_with_a_secret() {
+    let flags = "--node-id node4 --join https://host1:5000";
+    assert!(load(&parse_flags(flags), []).unwrap_err().to_string().contains("expected the secret"));
+    load(&parse_flags(&format!("{flags} --cluster-secret-file s")), []).unwrap();
 }

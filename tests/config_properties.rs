@@ -63,7 +63,9 @@ fn config_toml(config: &Config) -> String {
     };
     text("log_format", format);
     for (name, number) in numeric_options(config) {
-        writeln!(file, "{name} = {number}").unwrap();
+        let is_time =
+            OPTIONS.iter().any(|it| it.name == name && matches!(it.kind, OptionKind::Time(..)));
+        file += &as_file(&[(name, format!("{number}{}", if is_time { "ms" } else { "" }))]);
     }
     writeln!(file, "enable_faults = {}", config.enable_faults).unwrap();
     file
@@ -72,38 +74,41 @@ fn config_toml(config: &Config) -> String {
 fn numeric_options(config: &Config) -> [(&'static str, u128); 17] {
     let (timing, log, limits) = (&config.timing, &config.log, &config.limits);
     [
-        ("heartbeat_interval_ms", timing.heartbeat_interval.as_millis()),
-        ("election_timeout_min_ms", timing.election_timeout_min.as_millis()),
-        ("election_timeout_max_ms", timing.election_timeout_max.as_millis()),
+        ("heartbeat_interval", timing.heartbeat_interval.as_millis()),
+        ("election_timeout_min", timing.election_timeout_min.as_millis()),
+        ("election_timeout_max", timing.election_timeout_max.as_millis()),
         ("segment_size_bytes", log.segment_size_bytes.into()),
         ("snapshot_entries", log.snapshot_entries.into()),
         ("snapshot_log_bytes", log.snapshot_log_bytes.into()),
         ("log_keep_bytes", log.keep_bytes.into()),
-        ("history_max_age_ms", log.history_max_age.as_millis()),
+        ("history_max_age", log.history_max_age.as_millis()),
         ("disk_reserve_bytes", log.disk_reserve_bytes.into()),
         ("body_max_bytes", limits.body_max_bytes.into()),
         ("memory_max_bytes", limits.memory_max_bytes.into()),
         ("http_threads", config.http_threads.into()),
-        ("backup_interval_ms", config.backups.interval.as_millis()),
+        ("backup_interval", config.backups.interval.as_millis()),
         ("backups_kept", config.backups.kept.into()),
-        ("header_timeout_ms", limits.header_timeout.as_millis()),
-        ("request_timeout_ms", limits.request_timeout.as_millis()),
-        ("drain_timeout_ms", limits.drain_timeout.as_millis()),
+        ("header_timeout", limits.header_timeout.as_millis()),
+        ("request_timeout", limits.request_timeout.as_millis()),
+        ("drain_timeout", limits.drain_timeout.as_millis()),
     ]
 }
 
 /// A value for an option. Most values are valid, some are not.
 fn any_value(name: &'static str) -> BoxedStrategy<String> {
     let row = OPTIONS.iter().find(|row| row.name == name).unwrap();
+    let unit = if matches!(row.kind, OptionKind::Time(..)) { "ms" } else { "" };
     let url = "http://(host[1-4]|10\\.0\\.0\\.[1-9]|\\[::1\\]):[1-9][0-9]{3}";
     match row.kind {
-        OptionKind::Number(min, max, _) => prop_oneof![
+        OptionKind::Number(min, max, _)
+        | OptionKind::Size(min, max, _)
+        | OptionKind::Time(min, max, _) => prop_oneof![
             8 => min..=max.min(min + 200_000),
             4 => min..=max,
             1 => any::<u64>(),
             1 => Just(max),
         ]
-        .prop_map(|number| number.to_string())
+        .prop_map(move |number| format!("{number}{unit}"))
         .boxed(),
         OptionKind::Switch(_) => {
             prop_oneof![Just("true".to_owned()), Just("false".to_owned())].boxed()
@@ -148,8 +153,12 @@ fn as_file(options: &[(&'static str, String)]) -> String {
     let line = |(name, value): &(&'static str, String)| {
         let row = OPTIONS.iter().find(|row| row.name == *name).unwrap();
         match row.kind {
-            OptionKind::Text(_) => format!("{name} = {}\n", serde_json::to_string(value).unwrap()),
-            OptionKind::Number(..) | OptionKind::Switch(_) => format!("{name} = {value}\n"),
+            OptionKind::Text(_) | OptionKind::Time(..) => {
+                format!("{name} = {}\n", serde_json::to_string(value).unwrap())
+            }
+            OptionKind::Number(..) | OptionKind::Size(..) | OptionKind::Switch(_) => {
+                format!("{name} = {value}\n")
+            }
         }
     };
     options.iter().map(line).collect()

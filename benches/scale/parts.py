@@ -188,7 +188,7 @@ class IdleConnections(Part):
 
     def run(self):
         # By default, a node closes new connections that send nothing for 10 s.
-        self.on_new_nodes(self.measure, header_timeout_ms=3_600_000)
+        self.on_new_nodes(self.measure, header_timeout="1h")
 
     def measure(self, nodes):
         leader = nodes.leader()
@@ -381,7 +381,7 @@ class State(Part):
     value_size = 500_000
     # Short timeouts: decoding takes longer than four election timeouts, the longest wait for one
     # response.
-    timers_ms = {"election_timeout_min_ms": 400, "election_timeout_max_ms": 500}
+    timers = {"election_timeout_min": "400ms", "election_timeout_max": "500ms"}
 
     def title(self):
         return f"A state of {self.options.state_mib:,} MiB, and a second node that joins:"
@@ -392,7 +392,7 @@ class State(Part):
     def run(self):
         # The default depends on the memory of the machine.
         limit = 8 * self.options.state_mib * MIB
-        self.on_new_nodes(self.measure, log_keep_bytes=0, memory_max_bytes=limit, **self.timers_ms)
+        self.on_new_nodes(self.measure, log_keep_bytes=0, memory_max_bytes=limit, **self.timers)
 
     def measure(self, nodes):
         column, leader = f"{self.options.state_mib:,} MiB", nodes.leader()

@@ -7,10 +7,8 @@ use std::path::PathBuf;
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
 use bitacora_cli::output;
-use clap::CommandFactory;
+use clap::Command;
 use clap_complete::Shell;
-
-use super::Cli;
 
 /// `bitacora completions`.
 #[derive(Debug, clap::Args)]
@@ -27,36 +25,37 @@ pub struct ManArgs {
 }
 
 /// Prints a script for the shell.
-pub fn completions(args: &CompletionsArgs) -> Exit {
-    output::print_bytes(&script(args.shell));
+pub fn completions(args: &CompletionsArgs, command: Command) -> Exit {
+    output::print_bytes(&script(args.shell, command));
     Exit::Ok
 }
 
 /// Writes the man pages.
-pub fn man(args: &ManArgs) -> Result<Exit, CliError> {
+pub fn man(args: &ManArgs, command: Command) -> Result<Exit, CliError> {
     fs::create_dir_all(&args.dir)
-        .and_then(|()| clap_mangen::generate_to(Cli::command(), &args.dir))
+        .and_then(|()| clap_mangen::generate_to(command, &args.dir))
         .map(|()| Exit::Ok)
         .map_err(|error| CliError::io(format!("cannot write {}", args.dir.display()), error))
 }
 
-fn script(shell: Shell) -> Vec<u8> {
+fn script(shell: Shell, mut command: Command) -> Vec<u8> {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "bitacora", &mut script);
+    clap_complete::generate(shell, &mut command, "bitacora", &mut script);
     script
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cmd::command;
 
     use clap::ValueEnum;
 
     #[test]
     fn every_shell_completes_every_command() {
         for shell in Shell::value_variants() {
-            let script = String::from_utf8(script(*shell)).unwrap();
-            for subcommand in Cli::command().get_subcommands() {
+            let script = String::from_utf8(script(*shell, command())).unwrap();
+            for subcommand in command().get_subcommands() {
                 assert!(
                     script.contains(subcommand.get_name()),
                     "{shell}: {}",
@@ -70,8 +69,8 @@ mod tests {
     fn every_command_has_a_man_page() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("man1");
-        man(&ManArgs { dir: dir.clone() }).unwrap();
-        for subcommand in Cli::command().get_subcommands() {
+        man(&ManArgs { dir: dir.clone() }, command()).unwrap();
+        for subcommand in command().get_subcommands() {
             let page = dir.join(format!("bitacora-{}.1", subcommand.get_name()));
             assert!(page.exists(), "{}", page.display());
         }

@@ -7,6 +7,7 @@ pub mod backup;
 pub mod check;
 pub mod completions;
 pub mod demo;
+mod help;
 pub mod restore;
 pub mod serve;
 pub mod up;
@@ -18,44 +19,20 @@ use bitacora_cli::exit::{Exit, run_until_signal};
 use bitacora_cli::options::{ClientArgs, OutputArgs};
 use bitacora_cli::output::OutputFormat;
 use bitacora_cli::{
-    bench, cluster, doctor, exit, export, fault, import, kv, lease, lock, log, login, output,
-    secret, status, token, verify, watch,
+    bench, cluster, doctor, export, fault, import, kv, lease, lock, log, login, output, secret,
+    status, token, verify, watch,
 };
 use bitacora_client::Error;
 use bitacora_os::signal;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
 use futures_util::future::LocalBoxFuture;
 
-const EXAMPLES: &str = "\
-Examples:
-  bitacora up                                start three nodes on this machine
-  bitacora demo                              watch a cluster survive two failures
-  bitacora put colour blue                   set a key
-  bitacora put colour red --if-match 7       only if its modify index is 7
-  bitacora put photo --file photo.jpg        set it to the content of a file
-  bitacora get colour                        print the value
-  bitacora write '{\"from\":\"10\",\"to\":\"20\"}'   set two keys atomically
-  bitacora list app/ --keys-only             list keys with the prefix app/
-  bitacora export app/ --at 10m > app.ndjson save them as they were 10 minutes ago
-  bitacora log --follow                      stream new log entries
-  bitacora watch app/                        stream key changes
-  bitacora status                            show the leader and replication lag
-  bitacora doctor                            diagnose problems and suggest fixes
-  bitacora verify                            check the consistency guarantees
-  bitacora cluster remove node4 --dry-run    preview a membership change
-  bitacora token create ci --write app/      grant write access to a prefix
-  bitacora get colour --curl                 print the same request for curl";
-
 /// A replicated logbook and key-value store that shows what happened to every write.
 #[derive(Debug, Parser)]
-#[command(name = "bitacora", version, after_help = help_footer(), arg_required_else_help = true)]
+#[command(name = "bitacora", version, arg_required_else_help = true)]
 struct Cli {
     #[command(subcommand)]
     subcommand: CliCommand,
-}
-
-fn help_footer() -> String {
-    format!("{EXAMPLES}\n\n{}", exit::EXIT_CODES_HELP)
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -159,16 +136,16 @@ enum CliCommand {
     ///
     /// Example: bitacora lock deploy -- ./deploy.sh
     Lock(lock::LockArgs),
-    /// Show cluster status: leader, replication lag and failure tolerance
+    /// Show a table of the nodes: leader, lag and fault tolerance
     ///
     /// The exit code is 0 while the cluster accepts writes, else 1.
     Status(ClientArgs),
     /// List, promote, remove and replace members, or transfer leadership
     Cluster(cluster::ClusterArgs),
-    /// Diagnose cluster problems and suggest next steps
+    /// Explain what is wrong with a running cluster, and what to do
     #[command(after_help = doctor::EXIT_CODES_HELP)]
     Doctor(ClientArgs),
-    /// Check the health of one node: exit code 0 if it is ready
+    /// Exit with 0 if one node is ready, for container health checks
     ///
     /// Queries the node at port 5000, or the first responding node of --url. Intended for container
     /// and service manager health checks.
@@ -205,7 +182,7 @@ enum CliCommand {
     Fault(fault::FaultArgs),
     /// Benchmark the throughput and latency of a cluster
     Bench(bench::BenchArgs),
-    /// Verify the data directory of a stopped node and show its content
+    /// Scan the files of a stopped node for corruption
     ///
     /// Does not modify any files.
     ///
@@ -222,7 +199,7 @@ enum CliCommand {
     ///
     /// Example: bitacora backup verify state.bitacora
     Backup(backup::BackupArgs),
-    /// Check the consistency of a running cluster under test traffic
+    /// Send test traffic, and check that the responses are linearizable
     ///
     /// Sends reads and writes to all nodes, records the responses, and checks them against the
     /// guarantees of bitacora.
@@ -243,6 +220,10 @@ enum CliCommand {
     Man(completions::ManArgs),
 }
 
+fn command() -> clap::Command {
+    help::with_groups(Cli::command())
+}
+
 /// Whether `word` is a subcommand.
 fn is_subcommand(word: &str) -> bool {
     Cli::command().find_subcommand(word).is_some()
@@ -251,7 +232,7 @@ fn is_subcommand(word: &str) -> bool {
 /// Parses the command line, runs the command and prints its error, if there is one.
 pub fn run() -> ExitCode {
     output::set_subcommand_matcher(is_subcommand);
-    let parsed = Cli::command().try_get_matches();
+    let parsed = command().try_get_matches();
     let parsed =
         parsed.and_then(|matches| Ok((format(&matches), Cli::from_arg_matches(&matches)?)));
     let exit = match parsed {
@@ -292,7 +273,7 @@ fn dispatch(subcommand: CliCommand) -> Result<Exit, CliError> {
         .build()
         .map_err(|error| CliError::io("cannot start the runtime", error))?;
     // Boxed: `block_on` would be compiled twice, each time with all commands.
-    let command: LocalBoxFuture<'_, _> = Box::pin(async {
+    let running: LocalBoxFuture<'_, _> = Box::pin(async {
         // If this fails, the command still works, but a file above `ulimit -f` kills the process.
         let _ = signal::ignore_sigxfsz();
         match subcommand {
@@ -303,8 +284,8 @@ fn dispatch(subcommand: CliCommand) -> Result<Exit, CliError> {
             CliCommand::Backup(args) => backup::backup(args).await,
             CliCommand::Verify(args) => verify::verify(*args).await,
             CliCommand::Restore(args) => restore::restore(&args),
-            CliCommand::Completions(args) => Ok(completions::completions(&args)),
-            CliCommand::Man(args) => completions::man(&args),
+            CliCommand::Completions(args) => Ok(completions::completions(&args, command())),
+            CliCommand::Man(args) => completions::man(&args, command()),
             CliCommand::Put(args) => kv::put(args).await,
             CliCommand::Get(args) => kv::get(args).await,
             CliCommand::Del(args) => kv::del(args).await,
@@ -330,7 +311,7 @@ fn dispatch(subcommand: CliCommand) -> Result<Exit, CliError> {
             CliCommand::Bench(args) => bench::bench(args).await,
         }
     });
-    let result = runtime.block_on(command);
+    let result = runtime.block_on(running);
     // Does not wait for lookups at a name server that does not respond: they block a thread for ten
     // seconds. Other blocking threads have ended, or end with the process.
     runtime.shutdown_background();
@@ -421,9 +402,19 @@ mod tests {
 
     #[test]
     fn the_help_has_examples_and_exit_codes() {
-        let help = Cli::command().render_help().to_string();
+        let help = command().render_long_help().to_string();
         assert!(
             help.contains("bitacora log --follow") && help.contains("64  invalid command line")
         );
+    }
+
+    #[test]
+    fn each_command_is_in_one_group_of_the_help() {
+        let (command, groups) = (Cli::command(), help::GROUPS);
+        let mut all: Vec<_> = command.get_subcommands().map(clap::Command::get_name).collect();
+        let mut grouped = groups.map(|it| it.1).concat();
+        all.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(all, grouped);
     }
 }

@@ -191,7 +191,7 @@ fn write_http_seeds() {
         ("fault", br#"{"kind":"drop","for":"10s","percent":30,"direction":"in"}"#),
         ("fault-slow", br#"{"kind":"slow-disk","for":"10s","delay":"100ms","peer":null}"#),
         ("file", b"\x05node_id = \"n1\"\npeers = \"n1=http://a:1,n2=http://b:2\"\nlog_level='x'"),
-        ("file-wrong", b"\x05enable_faults = true\nlisten=\"[::]:0\"\nheader_timeout_ms = 0x10"),
+        ("file-wrong", b"\x05enable_faults = true\nlisten=\"[::]:0\"\nheader_timeout = 0x10"),
         ("variables", b"\x06BITACORA_JOIN=http://a:1\nBITACORA_NODE_ID=n\nBITACORA_PEER=x"),
         (
             "variables-seed",

@@ -236,7 +236,7 @@ def check_pod(documents):
         "preStop changes the members: a hook cannot distinguish a restart from a scale-down"
     )
     text = (ROOT / "docs/configuration.md").read_text()
-    drain = int(re.search(r"^\| `drain_timeout_ms` \| `(\d+)`", text, re.M)[1]) / 1000
+    drain = int(re.search(r'^\| `drain_timeout` \| `"(\d+)s"`', text, re.M)[1])
     hook = sum(
         kustomized.seconds(command[command.index(one) + 1]) for one in ("--timeout", "--linger")
     )

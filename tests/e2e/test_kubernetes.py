@@ -278,7 +278,7 @@ def test_delete_the_leaders_pod(installed):
 def test_rolling_restart(installed):
     installed.wait("b doctor")
     with installed.under_writes():
-        installed.values["options"] = {"BITACORA_DRAIN_TIMEOUT_MS": 9000}
+        installed.values["options"] = {"BITACORA_DRAIN_TIMEOUT": "9s"}
         installed.sh(guide("apply && k rollout"))
         installed.wait_for_voters(3)
 

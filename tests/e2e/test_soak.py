@@ -164,7 +164,7 @@ def restore_last_backup(cluster: LimitedCluster) -> Node:
 @pytest.mark.parametrize("limit_mib", [256, 1024])
 def test_no_node_is_killed_and_no_write_is_lost(tmp_path, limit_mib):
     logging.info("BITACORA_SOAK_SEED=%d", SEED)
-    backups = ("--backup-dir=backups", "--backup-interval-ms=20000", "--backups-kept=2")
+    backups = ("--backup-dir=backups", "--backup-interval=20s", "--backups-kept=2")
     with LimitedCluster(tmp_path, limit_mib << 20, *backups) as cluster:
         kinds = enumerate([Writer] * 4 + [Reader] * 2 + [Counter])
         sessions = [kind(cluster.nodes, cluster.admin, f"{SEED}/{n}") for n, kind in kinds]

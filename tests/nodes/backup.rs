@@ -61,7 +61,7 @@ fn a_backup_that_is_interrupted_leaves_no_file() {
 #[test]
 fn the_leader_writes_backups_on_a_schedule_and_keeps_the_newest_ones() {
     let dir = tempfile::tempdir().unwrap();
-    let flags = ["--backup-dir", path(dir.path()), "--backup-interval-ms", "1000"];
+    let flags = ["--backup-dir", path(dir.path()), "--backup-interval", "1s"];
     let mut cluster = Cluster::start(3, &[&flags[..], &["--backups-kept", "2"]].concat());
     let files = || {
         let names = fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());

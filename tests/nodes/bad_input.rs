@@ -241,7 +241,7 @@ fn send_head_only(port: u16, length: &str) -> Response {
 
 #[test]
 fn a_slow_upload_of_a_refused_body_gets_a_response_and_does_not_delay_shutdown() {
-    let mut cluster = Cluster::start(1, &["--drain-timeout-ms", "8000"]);
+    let mut cluster = Cluster::start(1, &["--drain-timeout", "8s"]);
     let node = &mut cluster.nodes[0];
     let upload = |port| {
         let mut connection = Connection::open(port).unwrap();

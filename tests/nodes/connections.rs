@@ -17,7 +17,7 @@ const OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
 
 #[test]
 fn a_client_that_sends_headers_slowly_is_disconnected() {
-    let cluster = Cluster::start(1, &["--header-timeout-ms", "400"]);
+    let cluster = Cluster::start(1, &["--header-timeout", "400ms"]);
     let node = &cluster.nodes[0];
     for partial_head in ["", "GET /heart", "GET /heartbeat HTTP/1.1\r\nHost: x\r\nX-Slow: "] {
         let mut slow = Connection::open(node.port).unwrap();
@@ -43,7 +43,7 @@ fn a_client_that_sends_headers_slowly_is_disconnected() {
 
 #[test]
 fn an_active_keep_alive_connection_outlives_the_header_timeout() {
-    let cluster = Cluster::start(1, &["--header-timeout-ms", "1500"]);
+    let cluster = Cluster::start(1, &["--header-timeout", "1500ms"]);
     let node = &cluster.nodes[0];
     let mut kept = Connection::open(node.port).unwrap();
     // The connection is used for three times the timeout. Each request comes well within the

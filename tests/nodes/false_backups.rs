@@ -30,7 +30,7 @@ pub(crate) fn replace_in_memory(node: &mut Node, old: &str, new: &str) {
 #[test]
 #[cfg(target_os = "linux")]
 fn a_value_that_has_changed_in_memory_enters_no_backup_and_the_last_good_one_stays() {
-    let flags = ["--backup-dir", "saved", "--backup-interval-ms", "1000", "--backups-kept", "1"];
+    let flags = ["--backup-dir", "saved", "--backup-interval", "1s", "--backups-kept", "1"];
     let mut cluster = Cluster::start(1, &flags);
     let node = &mut cluster.nodes[0];
     let wait_for = |node: &Node, event| {

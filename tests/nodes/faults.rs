@@ -282,7 +282,7 @@ fn a_lossy_node_misses_messages_and_the_cluster_stays_available() {
 #[test]
 fn a_bench_whose_responses_all_come_after_its_end_has_not_failed() {
     // The write may have to wait for a slow sync that has begun before it.
-    let cluster = Cluster::start(1, &["--enable-faults", "--request-timeout-ms", "30000"]);
+    let cluster = Cluster::start(1, &["--enable-faults", "--request-timeout", "30s"]);
     let node = &cluster.nodes[0];
     inject(node, json!({ "kind": "slow-disk", "for": "1m", "delay": "3s" })).expect_status(200);
     let mut bench = command(BITACORA);

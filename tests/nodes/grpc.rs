@@ -530,7 +530,7 @@ fn a_put_that_its_client_resets_in_the_middle_stores_nothing() {
 
 #[test]
 fn a_starting_node_sends_no_http2_preface() {
-    let mut cluster = Cluster::unstarted(2, &["--header-timeout-ms", "300"]);
+    let mut cluster = Cluster::unstarted(2, &["--header-timeout", "300ms"]);
     cluster.nodes[1].start();
     eventually("the node listens", WAIT_TIMEOUT, || cluster.nodes[1].is_live().then_some(()));
     // The node closes the connection without sending anything.

@@ -19,16 +19,15 @@ const CLIENTS: usize = 64;
 const WRITES_BETWEEN_FAULTS: u64 = 500;
 const KEEP_ALL: [&str; 2] = ["--log-keep-bytes", "1000000000"];
 /// Timeouts of several seconds: a faster change of leadership did not wait for them.
-const LONG_TIMEOUTS: [&str; 4] =
-    ["--election-timeout-min-ms", "4000", "--election-timeout-max-ms", "8000"];
+const LONG_TIMEOUTS: [&str; 4] = ["--election-timeout-min", "4s", "--election-timeout-max", "8s"];
 /// The timers for quiet machines in docs/configuration.md.
 const TUNED_TIMEOUTS: [&str; 6] = [
-    "--heartbeat-interval-ms",
-    "20",
-    "--election-timeout-min-ms",
-    "75",
-    "--election-timeout-max-ms",
-    "150",
+    "--heartbeat-interval",
+    "20ms",
+    "--election-timeout-min",
+    "75ms",
+    "--election-timeout-max",
+    "150ms",
 ];
 
 fn wait_for_traffic(load: &WriteLoad, what: &str) {
@@ -191,7 +190,7 @@ fn failover_times(flags: &[&str], rounds: usize) -> Vec<Duration> {
 
 #[test]
 fn followers_replace_a_crashed_leader_early_even_on_a_slow_network() {
-    let timers = ["--election-timeout-min-ms", "60000", "--election-timeout-max-ms", "120000"];
+    let timers = ["--election-timeout-min", "60s", "--election-timeout-max", "120s"];
     let mut cluster = Cluster::start(3, &[&timers[..], &["--enable-faults"]].concat());
     let (leader, followers) = (cluster.leader(), cluster.followers());
     cluster.nodes[leader].send(&put("/v1/kv/k?acks=all&timeout=20s", "before")).expect_status(200);
@@ -210,7 +209,7 @@ fn a_crashed_leader_is_replaced_before_the_election_timeout() {
     let rounds = count_from_environment("BITACORA_TEST_TRANSFERS", 2);
     let what = "kill -9 to the next acknowledged write";
     // The measurement times out before these timers would fire.
-    let timers = ["--election-timeout-min-ms", "60000", "--election-timeout-max-ms", "120000"];
+    let timers = ["--election-timeout-min", "60s", "--election-timeout-max", "120s"];
     report(&format!("{what}, timers of a minute or more"), &mut failover_times(&timers, rounds));
     if rounds > 2 {
         report(&format!("{what}, defaults"), &mut failover_times(&FAST_ELECTIONS, rounds));

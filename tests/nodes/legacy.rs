@@ -339,7 +339,7 @@ fn journal_up_to(cluster: &Cluster, name: &str, key: &str) -> Vec<serde_json::Va
 #[ignore = "slow: run .ci/night slow"]
 fn the_journals_have_each_write_once_and_agree_after_kills_jo1_jo2() {
     use std::os::unix::fs::PermissionsExt;
-    let mut cluster = legacy_cluster(&[("BITACORA_ELECTION_TIMEOUT_MAX_MS", "6000")]);
+    let mut cluster = legacy_cluster(&[("BITACORA_ELECTION_TIMEOUT_MAX", "6s")]);
     start_in_order([0, 1, 2], &mut cluster);
     let mut expected = Vec::new();
     for round in 0..6 {

@@ -85,7 +85,7 @@ fn endpoints_take_the_parameters_that_the_document_describes_and_no_others() {
 #[test]
 fn no_write_whose_response_is_lost_lacks_an_outcome_or_denies_its_entry() {
     // The follower must keep its leader, although it hears nothing.
-    let timers = ["--election-timeout-min-ms", "9000", "--election-timeout-max-ms", "10000"];
+    let timers = ["--election-timeout-min", "9s", "--election-timeout-max", "10s"];
     let cluster = Cluster::start(3, &[&timers[..], &["--enable-faults"]].concat());
     let (leader, follower) =
         (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.followers()[0]]);

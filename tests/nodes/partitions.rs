@@ -33,16 +33,15 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEP_ALL: [&str; 2] = ["--log-keep-bytes", "1000000000"];
 /// Timers for cuts that must not cause an election. A short pause of the machine does not cause one
 /// either, and a cut still lasts longer than a follower ever waits (4 s).
-const STABLE_TIMEOUTS: [&str; 4] =
-    ["--election-timeout-min-ms", "1000", "--election-timeout-max-ms", "2000"];
+const STABLE_TIMEOUTS: [&str; 4] = ["--election-timeout-min", "1s", "--election-timeout-max", "2s"];
 /// Timers for elections in well under a second.
 const TUNED_TIMEOUTS: [&str; 6] = [
-    "--heartbeat-interval-ms",
-    "20",
-    "--election-timeout-min-ms",
-    "75",
-    "--election-timeout-max-ms",
-    "150",
+    "--heartbeat-interval",
+    "20ms",
+    "--election-timeout-min",
+    "75ms",
+    "--election-timeout-max",
+    "150ms",
 ];
 
 /// Nodes on their own network, with clients that write to all of them.

@@ -15,14 +15,14 @@ use super::{BITACORA, WAIT_TIMEOUT, eventually};
 /// Long election timeouts: followers do not start an election while the leader runs, even on a busy
 /// machine. Every test cluster uses these timeouts unless its flags set others.
 pub const SLOW_ELECTIONS: [&str; 4] =
-    ["--election-timeout-min-ms", "3000", "--election-timeout-max-ms", "6000"];
+    ["--election-timeout-min", "3s", "--election-timeout-max", "6s"];
 /// The least memory: 16 MiB for the state, 12.8 MiB for requests, and 8 MiB for the history.
 pub const LEAST_MEMORY: [&str; 2] = ["--memory-max-bytes", "67108864"];
 /// The default election timeouts, for tests in which the leader hangs, is partitioned or loses its
 /// majority, and the cluster must notice soon. If the machine pauses for a second, an election may
 /// start.
 pub const FAST_ELECTIONS: [&str; 4] =
-    ["--election-timeout-min-ms", "500", "--election-timeout-max-ms", "1000"];
+    ["--election-timeout-min", "500ms", "--election-timeout-max", "1s"];
 
 /// A node's paths and address, and its process while it runs.
 pub struct Node {
@@ -310,7 +310,7 @@ impl Cluster {
     pub fn start_with_sockets(count: usize, sockets: usize) -> Self {
         let script = format!("ulimit -n {} && exec \"$@\"", (sockets + 256) / 7 * 8);
         // Only the limit may close idle connections, however slowly the node accepts them.
-        let mut cluster = Self::unstarted(count, &["--header-timeout-ms", "60000"]);
+        let mut cluster = Self::unstarted(count, &["--header-timeout", "60s"]);
         for node in &mut cluster.nodes {
             node.start_with_wrapper(&["sh", "-c", &script, "sh"]);
         }

@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn a_url_may_leave_out_its_scheme() {
         assert_eq!(parse_url("localhost:5001").unwrap().as_str(), "http://localhost:5001");
-        assert!(parse_url("https://localhost:5001").unwrap_err().contains("http://"));
+        assert_eq!(parse_url("https://localhost:5001"), parse_url("localhost:5001"));
     }
 
     #[test]

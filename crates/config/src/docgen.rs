@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::options::{OPTIONS, OptionKind, OptionSpec};
+use super::options::{OPTIONS, OptionKind};
 
 /// The content of `bitacora.example.toml`: every option with its default, commented out.
 pub fn example_toml() -> String {
@@ -10,12 +10,12 @@ pub fn example_toml() -> String {
         "# All options of bitacora with their defaults. Remove the # before an option to set it.\n\
          # Start a node with: bitacora serve --config bitacora.toml\n\
          # Environment variables override this file, and flags override both.\n\
-         # Generated from src/config by: UPDATE_GENERATED=1 cargo test --test config\n",
+         # Generated from crates/config by: UPDATE_GENERATED=1 cargo test --test config\n",
     );
     for row in OPTIONS {
         let (name, default, doc) = (row.name, row.default, wrap_as_comment(row.help));
         // Writing to a String does not fail.
-        let _ = write!(out, "\n{doc}# ({})\n#{name} = {default}\n", describe_values(row));
+        let _ = write!(out, "\n{doc}# ({})\n#{name} = {default}\n", row.describe_values());
     }
     out
 }
@@ -24,24 +24,14 @@ pub fn example_toml() -> String {
 pub fn markdown_table() -> String {
     let mut out = String::new();
     for row in OPTIONS {
-        let mut value = describe_values(row);
-        if !matches!(row.kind, OptionKind::Number(..)) {
+        let mut value = row.describe_values();
+        if matches!(row.kind, OptionKind::Text(_) | OptionKind::Switch(_)) {
             value = format!("`{}`", value.replace('|', "\\|"));
         }
         let (name, default, doc) = (row.name, row.default, row.help);
         let _ = writeln!(out, "| `{name}` | `{default}` | {value} | {doc} |");
     }
     out
-}
-
-/// The format of the value, and the limits of a number.
-fn describe_values(row: &OptionSpec) -> String {
-    let shape = row.value_name;
-    match row.kind {
-        OptionKind::Number(min, u64::MAX, _) => format!("{shape}, at least {min}"),
-        OptionKind::Number(min, max, _) => format!("{shape}, {min} to {max}"),
-        OptionKind::Text(_) | OptionKind::Switch(_) => shape.to_owned(),
-    }
 }
 
 /// Formats a text as comment lines of at most 100 columns.

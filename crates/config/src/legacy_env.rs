@@ -177,10 +177,10 @@ impl<'a> LegacyEnv<'a> {
             (Some(interval), Some(timeout)) => (interval, timeout.max(interval.saturating_mul(3))),
         };
         let longest = timeout.saturating_mul(2);
-        let ms = |duration: Duration| duration.as_millis().to_string();
-        raw.set("heartbeat_interval_ms", "environment HEARTBEAT_INTERVAL", ms(interval));
-        raw.set("election_timeout_min_ms", "environment HEARTBEAT_TIMEOUT", ms(timeout));
-        raw.set("election_timeout_max_ms", "environment HEARTBEAT_TIMEOUT", ms(longest));
+        let ms = |duration: Duration| format!("{}ms", duration.as_millis());
+        raw.set("heartbeat_interval", "environment HEARTBEAT_INTERVAL", ms(interval));
+        raw.set("election_timeout_min", "environment HEARTBEAT_TIMEOUT", ms(timeout));
+        raw.set("election_timeout_max", "environment HEARTBEAT_TIMEOUT", ms(longest));
     }
 
     fn seconds(&self, name: &str, raw: &mut RawSettings) -> Option<Duration> {

@@ -1,7 +1,7 @@
 //! The configuration of a node: all options with their defaults.
 //!
-//! An option can be set in three ways: the file key `election_timeout_max_ms`, the variable
-//! `BITACORA_ELECTION_TIMEOUT_MAX_MS` and the flag `--election-timeout-max-ms`. Flags override
+//! An option can be set in three ways: the file key `election_timeout_max`, the variable
+//! `BITACORA_ELECTION_TIMEOUT_MAX` and the flag `--election-timeout-max`. Flags override
 //! variables, variables override the file, and the file overrides the defaults ([`load`]).
 //! [`validate`] reports all errors together. The names, limits and help texts are in one table
 //! ([`options`]).
@@ -17,7 +17,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bitacora_types::{NodeName, NodeUrl};
+use bitacora_types::{NodeName, NodeUrl, format_duration};
 use serde::{Deserialize, Serialize};
 
 /// All options of one node.
@@ -93,7 +93,7 @@ impl Config {
         let confirmations = self.legacy_min_acks.unwrap_or_default();
         let all = [
             ("backup_dir", dir),
-            ("backup_interval_ms", interval.as_millis().to_string()),
+            ("backup_interval", format_duration(*interval)),
             ("backups_kept", kept.to_string()),
             ("memory_max_bytes", self.limits.memory_max_bytes.to_string()),
             ("MIN_CONFIRMACIONES_REQUERIDAS", confirmations.to_string()),
@@ -223,7 +223,7 @@ pub struct LimitsConfig {
 pub struct BackupConfig {
     /// `backup_dir`. `None`: no backups.
     pub dir: Option<PathBuf>,
-    /// `backup_interval_ms`.
+    /// `backup_interval`.
     pub interval: Duration,
     /// `backups_kept`.
     pub kept: u64,

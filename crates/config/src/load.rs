@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use toml::de::{DeTable, DeValue};
 
-use super::options::{OPTIONS, OptionKind, OptionSpec};
+use super::options::OptionKind::{Number, Size, Switch, Text, Time};
+use super::options::{OPTIONS, OptionSpec};
 use super::validate::{self, ConfigError, RawSettings};
 use super::{Config, legacy_env};
 
@@ -54,7 +55,7 @@ fn flag(row: &'static OptionSpec) -> Arg {
         if default.is_empty() { String::new() } else { format!(" [default: {default}]") };
     let help = format!("{}{default_hint} [env: {}]", row.help, row.env_var());
     let arg = Arg::new(row.name).long(row.flag()).value_name(row.value_name).help(help);
-    if let OptionKind::Switch(_) = row.kind {
+    if let Switch(_) = row.kind {
         return arg.num_args(0..=1).require_equals(true).default_missing_value("true");
     }
     arg
@@ -166,18 +167,19 @@ fn collect_file(path: &Path, text: &str, raw: &mut RawSettings) {
     }
 }
 
-/// Converts the value to text. Numbers and switches must be unquoted, strings quoted.
+/// Converts the value to text. A size may be a string or a number.
 fn file_value(row: &OptionSpec, value: &DeValue<'_>) -> Result<String, String> {
     let expected = match (&row.kind, value) {
-        (OptionKind::Text(_), DeValue::String(text)) => return Ok(text.to_string()),
-        (OptionKind::Switch(_), DeValue::Boolean(on)) => return Ok(on.to_string()),
-        (OptionKind::Number(..), DeValue::Integer(number)) => {
+        (Text(_) | Size(..) | Time(..), DeValue::String(text)) => return Ok(text.to_string()),
+        (Switch(_), DeValue::Boolean(on)) => return Ok(on.to_string()),
+        (Number(..) | Size(..), DeValue::Integer(number)) => {
             let parsed = i128::from_str_radix(number.as_str(), number.radix());
             return Ok(parsed.map_or_else(|_| number.as_str().to_owned(), |it| it.to_string()));
         }
-        (OptionKind::Text(_), _) => format!("a quoted string ({})", row.value_name),
-        (OptionKind::Switch(_), _) => format!("{} without quotes", row.value_name),
-        (OptionKind::Number(..), _) => format!("a whole number of {}", row.value_name),
+        (Size(..) | Time(..), _) => format!("{}, in quotes", row.describe_values()),
+        (Text(_), _) => format!("a quoted string ({})", row.value_name),
+        (Switch(_), _) => format!("{} without quotes", row.value_name),
+        (Number(..), _) => format!("a whole number of {}", row.value_name),
     };
     Err(format!("expected {expected}, found {}", value.type_str()))
 }

@@ -10,9 +10,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bitacora_types::{BODY_MAX_BYTES, NodeName, NodeUrl};
+use bitacora_types::{
+    BODY_MAX_BYTES, NodeName, NodeUrl, format_duration, parse_duration, parse_size, whole_ms,
+};
+use bytesize::ByteSize;
 
-use self::OptionKind::{Number, Switch, Text};
+use self::OptionKind::{Number, Size, Switch, Text, Time};
 use super::{
     BackupConfig, InsecureMode, JoinAs, LimitsConfig, LogConfig, LogFormat, Peer, TelemetryConfig,
     TimingConfig,
@@ -36,6 +39,10 @@ pub struct OptionSpec {
 pub enum OptionKind {
     /// A whole number, with its minimum and maximum.
     Number(u64, u64, fn(&mut ConfigDraft, u64)),
+    /// A size like `4GiB` or a number of bytes, with its minimum and maximum.
+    Size(u64, u64, fn(&mut ConfigDraft, u64)),
+    /// A duration like `1h`, with its minimum and maximum in milliseconds.
+    Time(u64, u64, fn(&mut ConfigDraft, Duration)),
     /// A string. The function also parses it, or returns an error text.
     Text(fn(&mut ConfigDraft, &str) -> Result<(), String>),
     /// On or off. The flag without a value means on.
@@ -55,22 +62,45 @@ impl OptionSpec {
 
     /// Parses, checks and stores a value, or returns an error text.
     pub fn set(&self, draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
-        let value_name = self.value_name;
+        let invalid = || format!("expected {}, found {text:?}", self.describe_values());
+        let within = |number: Option<u64>, min, max| {
+            number.filter(|it| (min..=max).contains(it)).ok_or_else(invalid)
+        };
         match self.kind {
-            Text(set) => return set(draft, text),
-            Switch(set) => {
-                set(
-                    draft,
-                    text.parse().map_err(|_| format!("expected {value_name}, found {text:?}"))?,
-                );
-            }
-            Number(min, max, set) => {
-                let expected = format!("a whole number of {value_name} from {min} to {max}");
-                let number = text.parse::<u64>().ok().filter(|n| (min..=max).contains(n));
-                set(draft, number.ok_or_else(|| format!("expected {expected}, found {text:?}"))?);
+            Text(set) => set(draft, text)?,
+            Switch(set) => set(draft, text.parse().map_err(|_| invalid())?),
+            Number(min, max, set) => set(draft, within(text.parse().ok(), min, max)?),
+            Size(min, max, set) => set(draft, within(parse_size(text).ok(), min, max)?),
+            Time(min, max, set) => {
+                let ms = within(parse_duration(text).ok().map(whole_ms), min, max)?;
+                set(draft, Duration::from_millis(ms));
             }
         }
         Ok(())
+    }
+
+    /// The format of the value, with its limits.
+    pub fn describe_values(&self) -> String {
+        let limits = |min, max, format: fn(u64) -> String| match (min, max) {
+            (0, u64::MAX) => String::new(),
+            (_, u64::MAX) => format!(" from {}", format(min)),
+            _ => format!(" from {} to {}", format(min), format(max)),
+        };
+        match self.kind {
+            Number(min, max, _) => {
+                let limits = limits(min, max, |number| number.to_string());
+                format!("a whole number of {}{limits}", self.value_name)
+            }
+            Size(min, max, _) => {
+                let limits = limits(min, max, |bytes| ByteSize(bytes).to_string());
+                format!("a size (B, KiB, MiB, GiB){limits}")
+            }
+            Time(min, max, _) => {
+                let limits = limits(min, max, |ms| format_duration(Duration::from_millis(ms)));
+                format!("a duration (ms, s, m, h, d){limits}")
+            }
+            Text(_) | Switch(_) => self.value_name.to_owned(),
+        }
     }
 }
 
@@ -113,10 +143,6 @@ const fn row(
     OptionSpec { name, default, value_name, kind, help }
 }
 
-const fn ms(ms: u64) -> Duration {
-    Duration::from_millis(ms)
-}
-
 /// All options, in the order of the reference page.
 #[rustfmt::skip]
 pub const OPTIONS: &[OptionSpec] = &[
@@ -136,7 +162,7 @@ pub const OPTIONS: &[OptionSpec] = &[
     row("advertise_client", "\"\"", "URL", Text(set_advertise_client),
         "URL at which clients reach this node, if it differs from advertise: for example behind a \
          proxy, or with published container ports. It appears in redirects and in the list of \
-         members. Set it only after all nodes run a version that has this option."),
+         members."),
     row("peers", "\"\"", "NAME=URL,…", Text(set_peers),
         "Initial cluster members, including this node. Must be the same on all of them: \
          node1=http://host1:5000,node2=http://host2:5000. Empty: this node is a cluster of one."),
@@ -173,70 +199,70 @@ pub const OPTIONS: &[OptionSpec] = &[
         Text(|draft, text| { draft.client_ca = optional_path(text); Ok(()) }),
         "CA certificates, as PEM. A client with a certificate from them needs no token, and may \
          read and write all keys, but not administer the cluster. Reloaded when it changes."),
-    row("heartbeat_interval_ms", "100", "milliseconds",
-        Number(1, HOUR_MS, |draft, n| draft.timing.heartbeat_interval = ms(n)),
+    row("heartbeat_interval", "\"100ms\"", "DURATION",
+        Time(1, HOUR_MS, |draft, time| draft.timing.heartbeat_interval = time),
         "Interval between leader heartbeats. Must be less than half of \
-         election_timeout_min_ms."),
-    row("election_timeout_min_ms", "500", "milliseconds",
-        Number(1, HOUR_MS, |draft, n| draft.timing.election_timeout_min = ms(n)),
+         election_timeout_min."),
+    row("election_timeout_min", "\"500ms\"", "DURATION",
+        Time(1, HOUR_MS, |draft, time| draft.timing.election_timeout_min = time),
         "Lower bound of the randomized election timeout."),
-    row("election_timeout_max_ms", "1000", "milliseconds",
-        Number(1, HOUR_MS, |draft, n| draft.timing.election_timeout_max = ms(n)),
+    row("election_timeout_max", "\"1s\"", "DURATION",
+        Time(1, HOUR_MS, |draft, time| draft.timing.election_timeout_max = time),
         "Upper bound of the randomized election timeout. Also how long a follower considers a \
          silent leader alive. A shorter time replaces a hanging leader sooner; if it is too short, \
          a busy leader is replaced needlessly."),
-    row("segment_size_bytes", "33554432", "bytes",
-        Number(64 << 10, 1 << 30, |draft, n| draft.log.segment_size_bytes = n),
+    row("segment_size_bytes", "\"32MiB\"", "SIZE",
+        Size(64 << 10, 1 << 30, |draft, n| draft.log.segment_size_bytes = n),
         "Size of a log segment. Segments are preallocated. A larger entry gets its own segment."),
     row("snapshot_entries", "100000", "entries",
         Number(1, u64::MAX, |draft, n| draft.log.snapshot_entries = n),
         "Take a snapshot after this many entries since the last one. If a snapshot took long, the \
          next one waits for more entries."),
-    row("snapshot_log_bytes", "268435456", "bytes",
-        Number(1, u64::MAX, |draft, n| draft.log.snapshot_log_bytes = n),
+    row("snapshot_log_bytes", "\"256MiB\"", "SIZE",
+        Size(1, u64::MAX, |draft, n| draft.log.snapshot_log_bytes = n),
         "Also take a snapshot after this many bytes of log since the last one."),
-    row("log_keep_bytes", "67108864", "bytes",
-        Number(0, u64::MAX, |draft, n| draft.log.keep_bytes = n),
+    row("log_keep_bytes", "\"64MiB\"", "SIZE",
+        Size(0, u64::MAX, |draft, n| draft.log.keep_bytes = n),
         "Bytes of log to retain before the last snapshot, for readers of the log and for slow \
          followers. A follower that needs older entries receives the snapshot instead."),
-    row("disk_reserve_bytes", "67108864", "bytes",
-        Number(0, u64::MAX, |draft, n| draft.log.disk_reserve_bytes = n),
+    row("disk_reserve_bytes", "\"64MiB\"", "SIZE",
+        Size(0, u64::MAX, |draft, n| draft.log.disk_reserve_bytes = n),
         "Free disk space to keep in reserve. With less free space, writes are refused with 507 \
          until space is freed. The reserve is larger if two segments and a snapshot need \
          more."),
-    row("body_max_bytes", "3145728", "bytes",
-        Number(1, BODY_MAX_BYTES, |draft, n| draft.limits.body_max_bytes = n),
+    row("body_max_bytes", "\"3MiB\"", "SIZE",
+        Size(1, BODY_MAX_BYTES, |draft, n| draft.limits.body_max_bytes = n),
         "Maximum size of a client's request body. It is also limited to 4 % of memory_max_bytes."),
-    row("memory_max_bytes", "0", "bytes",
-        Number(0, u64::MAX, |draft, n| draft.limits.memory_max_bytes = n),
+    row("memory_max_bytes", "0", "SIZE",
+        Size(0, u64::MAX, |draft, n| draft.limits.memory_max_bytes = n),
         "Memory of this node, at least 64 MiB. Keys and values may take a quarter of it, with 192 \
          bytes more for each key and lease; then writes are refused with 507 until keys are \
          deleted. The history uses what they leave free. Connections and requests may take a \
          fifth. 0: the memory limit of the node's cgroup, or without one 30 % of the machine's \
          memory."),
-    row("history_max_age_ms", "604800000", "milliseconds",
-        Number(1, u64::MAX, |draft, n| draft.log.history_max_age = ms(n)),
+    row("history_max_age", "\"7d\"", "DURATION",
+        Time(1, u64::MAX, |draft, time| draft.log.history_max_age = time),
         "Older changes are removed from the history, except for the newest 1000. If memory is \
          short, younger ones are removed too."),
     row("http_threads", "0", "threads", Number(0, 64, |draft, n| draft.http_threads = n),
         "Number of threads that serve client connections. 0: the number of cores minus two, and \
          at most one for each 256 MiB of memory_max_bytes, because more could exceed that limit. \
          With one or two cores, the main thread serves all connections."),
-    row("header_timeout_ms", "10000", "milliseconds",
-        Number(1, HOUR_MS, |draft, n| draft.limits.header_timeout = ms(n)),
+    row("header_timeout", "\"10s\"", "DURATION",
+        Time(1, HOUR_MS, |draft, time| draft.limits.header_timeout = time),
         "Maximum time for a client to send the request headers."),
     // The maximum of the parameter `timeout=`.
-    row("request_timeout_ms", "5000", "milliseconds",
-        Number(1, 60_000, |draft, n| draft.limits.request_timeout = ms(n)),
+    row("request_timeout", "\"5s\"", "DURATION",
+        Time(1, 60_000, |draft, time| draft.limits.request_timeout = time),
         "Timeout of a request that has no timeout= parameter."),
-    row("drain_timeout_ms", "10000", "milliseconds",
-        Number(1, HOUR_MS, |draft, n| draft.limits.drain_timeout = ms(n)),
+    row("drain_timeout", "\"10s\"", "DURATION",
+        Time(1, HOUR_MS, |draft, time| draft.limits.drain_timeout = time),
         "Grace period for in-flight requests after SIGTERM."),
     row("backup_dir", "\"\"", "DIRECTORY", Text(set_backup_dir),
         "Directory for scheduled backups, written by the leader. Empty: no backups. Set it on all \
          nodes: to a shared directory, or to one on another disk than data_dir."),
-    row("backup_interval_ms", "3600000", "milliseconds",
-        Number(1000, 8760 * HOUR_MS, |draft, n| draft.backups.interval = ms(n)),
+    row("backup_interval", "\"1h\"", "DURATION",
+        Time(1000, 8760 * HOUR_MS, |draft, time| draft.backups.interval = time),
         "Interval between backups. A backup is skipped if nothing has changed."),
     row("backups_kept", "24", "backups", Number(1, 1_000_000, |draft, n| draft.backups.kept = n),
         "Number of backups to retain in backup_dir. Older ones of this cluster are deleted."),

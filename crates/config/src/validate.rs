@@ -130,7 +130,7 @@ impl Validator {
         let (heartbeat, min, max) =
             (timing.heartbeat_interval, timing.election_timeout_min, timing.election_timeout_max);
         let ms = |duration: Duration| format!("{} ms", duration.as_millis());
-        let names = ["heartbeat_interval_ms", "election_timeout_min_ms"];
+        let names = ["heartbeat_interval", "election_timeout_min"];
         self.require(heartbeat.saturating_mul(2) < min, &names, || {
             let (heartbeat, min) = (ms(heartbeat), ms(min));
             format!(
@@ -138,7 +138,7 @@ impl Validator {
                  heartbeat does not cause an election; found {heartbeat} and {min}"
             )
         });
-        let names = ["election_timeout_min_ms", "election_timeout_max_ms"];
+        let names = ["election_timeout_min", "election_timeout_max"];
         self.require(min < max, &names, || {
             let (min, max) = (ms(min), ms(max));
             format!(
@@ -151,7 +151,7 @@ impl Validator {
     fn check_sizes(&mut self) {
         let memory = self.draft.limits.memory_max_bytes;
         self.require(memory == 0 || memory >= MEMORY_MIN_BYTES, &["memory_max_bytes"], || {
-            format!("expected 0 or at least {MEMORY_MIN_BYTES}, found {memory}")
+            format!("expected 0 or at least {}MiB, found {memory} bytes", MEMORY_MIN_BYTES >> 20)
         });
     }
 
@@ -186,6 +186,13 @@ impl Validator {
         self.require(is_complete, &["tls_cert", "tls_key", "cluster_secret_file"], || {
             "expected all three: a certificate, its key, and the cluster secret".to_owned()
         });
+        for name in ["advertise", "advertise_client", "peers", "join"] {
+            let text = self.raw.settings.get(name).map(|(_, text)| text.to_ascii_lowercase());
+            let has_tls = text.is_some_and(|text| text.contains("https://"));
+            self.require(has_secret || !has_tls, &[name, "cluster_secret_file"], || {
+                "expected the secret of the cluster, because a URL begins with https://".to_owned()
+            });
+        }
         let client_ca = self.draft.client_ca.take();
         self.require(has_secret || client_ca.is_none(), &["client_ca", "cluster_secret_file"], || {
             "without a cluster secret, a node has no TLS and lets every client in. Generate one \

@@ -243,11 +243,11 @@ table! {
         heartbeat_gap: Histogram(Net) [] = "bitacora_leader_heartbeat_gap_seconds"
             "Time between two heartbeats from the leader.";
         heartbeat_interval: Gauge [] = "bitacora_config_heartbeat_interval_seconds"
-            "Value of the option `heartbeat_interval_ms`, in seconds.";
+            "Value of the option `heartbeat_interval`, in seconds.";
         election_timeout_min: Gauge [] = "bitacora_config_election_timeout_min_seconds"
-            "Value of the option `election_timeout_min_ms`, in seconds.";
+            "Value of the option `election_timeout_min`, in seconds.";
         election_timeout_max: Gauge [] = "bitacora_config_election_timeout_max_seconds"
-            "Value of the option `election_timeout_max_ms`, in seconds.";
+            "Value of the option `election_timeout_max`, in seconds.";
     }
     /// The write-ahead log.
     WalMetrics {

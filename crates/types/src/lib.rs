@@ -40,9 +40,6 @@ pub const LOCALHOST: [SocketAddr; 2] = [
 /// Maximum length of a node URL in bytes. A DNS name has at most 253.
 pub const NODE_URL_MAX_BYTES: usize = 512;
 
-/// The port of a URL without a port.
-const HTTP_PORT: &str = "80";
-
 impl From<ValidationError> for String {
     fn from(invalid: ValidationError) -> Self {
         invalid.to_string()
@@ -152,15 +149,27 @@ pub fn parse_duration(text: &str) -> Result<Duration, ValidationError> {
     let unit_at = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(invalid)?;
     let (number, unit) = text.split_at(unit_at);
     let number: u64 = number.parse().map_err(|_| invalid())?;
-    let unit_ms = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return Err(invalid()),
-    };
+    let (_, unit_ms) = TIME_UNITS.into_iter().find(|it| it.0 == unit).ok_or_else(invalid)?;
     number.checked_mul(unit_ms).map(Duration::from_millis).ok_or_else(invalid)
+}
+
+/// The name of each unit, and its milliseconds.
+const TIME_UNITS: [(&str, u64); 5] =
+    [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
+
+/// Whole milliseconds in the largest unit that is exact, as [`parse_duration`] reads them.
+pub fn format_duration(duration: Duration) -> String {
+    let ms = whole_ms(duration);
+    let (unit, unit_ms) =
+        TIME_UNITS.into_iter().find(|it| ms.is_multiple_of(it.1)).unwrap_or(("ms", 1));
+    format!("{}{unit}", ms / unit_ms)
+}
+
+/// Parses a number of bytes, or a size with a unit, like `4GiB` or `500MB`.
+pub fn parse_size(text: &str) -> Result<u64, String> {
+    let size =
+        text.parse().map_err(|_| format!("expected a size like 256 or 16KiB, found {text:?}"));
+    size.map(|bytesize::ByteSize(bytes)| bytes)
 }
 
 /// A duration in whole milliseconds.
@@ -432,14 +441,18 @@ impl FromStr for NodeUrl {
             return Err(ValidationError::NodeUrlTooLong(text.len()));
         }
         let invalid = |reason| ValidationError::NodeUrl(text.to_owned(), reason);
-        let scheme_and_rest = text.split_once("://");
-        let rest = scheme_and_rest.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("http"));
-        let Some((_, rest)) = rest else { return Err(invalid("it must begin with http://")) };
+        // The cluster secret decides whether nodes use TLS, so both schemes name the same node.
+        let (scheme, rest) = text.split_once("://").unwrap_or_default();
+        let default_port = match scheme.to_ascii_lowercase().as_str() {
+            "http" => "80",
+            "https" => "443",
+            _ => return Err(invalid("it must begin with http:// or https://")),
+        };
         let authority = rest.strip_suffix('/').unwrap_or(rest);
         let (host, port) = match authority.rsplit_once(':') {
             // Otherwise the last colon belongs to an IPv6 address.
             Some((host, port)) if !port.ends_with(']') => (host, port),
-            _ => (authority, HTTP_PORT),
+            _ => (authority, default_port),
         };
         let bare_ipv6 = host.contains(':') && !host.starts_with('[');
         let forbidden = |c: char| c.is_whitespace() || c.is_control() || "/?#@\\".contains(c);
@@ -504,7 +517,7 @@ mod tests {
             assert_eq!(normalized.parse(), Ok(url));
         }
         for wrong in
-            ["localhost:5000", "https://a:1", "http://", "http://:1", "http://a:0", "http://a:1/x"]
+            ["localhost:5000", "ftp://a:1", "http://", "http://:1", "http://a:0", "http://a:1/x"]
         {
             assert!(wrong.parse::<NodeUrl>().is_err(), "{wrong}");
         }

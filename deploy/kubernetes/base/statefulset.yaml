@@ -48,7 +48,7 @@ spec:
       # service `bitacora`. They look like node options. The node ignores them, but it is clearer
       # without them.
       enableServiceLinks: false
-      # Longer than the preStop hook below and drain_timeout_ms together.
+      # Longer than the preStop hook below and drain_timeout together.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true

@@ -68,7 +68,7 @@ const CONNECTION_BYTES: usize = 40 << 10;
 const REQUEST_BYTES: usize = 8 << 10;
 /// Memory of a header, besides its name and value.
 const HEADER_BYTES: usize = 128;
-/// Idle timeout of connections from other nodes. `header_timeout_ms` does not change it. The other
+/// Idle timeout of connections from other nodes. `header_timeout` does not change it. The other
 /// node reuses a connection only for half of this time, so that it never sends a request over a
 /// connection that is closing.
 const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -422,7 +422,7 @@ impl Server {
             tracing::warn!(
                 event = "drain_timeout",
                 left,
-                "connections were still busy at the end of drain_timeout_ms"
+                "connections were still busy at the end of drain_timeout"
             );
         }
     }

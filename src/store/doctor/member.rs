@@ -352,7 +352,7 @@ fn slow_disk(_: &MemberReport, report: &Report) -> CheckResult {
         "slow_disk",
         what,
         "check what else uses the disk. Leadership moves by itself if another disk is much faster. \
-         If all are slow, give writes more time: timeout=, --timeout or request_timeout_ms",
+         If all are slow, give writes more time: timeout=, --timeout or request_timeout",
     ))
 }
 

@@ -83,7 +83,7 @@ pub(super) fn timing_mismatch(input: &DiagnosisInput<'_>) -> Option<Finding> {
                 "{slow} sends heartbeats every {heartbeat} ms when it leads, but {hasty} starts an \
                  election after {timeout} ms without one"
             ),
-            "set heartbeat_interval_ms and both election timeouts to the same values on all nodes",
+            "set heartbeat_interval and both election timeouts to the same values on all nodes",
         )
     })
 }

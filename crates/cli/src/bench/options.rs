@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bitacora_types::parse_duration;
+use bitacora_types::{parse_duration, parse_size};
 use serde_json::{Value as Json, json};
 
 use crate::kv::Consistency;
@@ -43,9 +43,8 @@ pub struct BenchArgs {
     /// Total requests per second, sent on schedule even if responses are slow
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub rate: Option<u32>,
-    /// Size of each value in bytes
-    #[arg(long, value_name = "BYTES", default_value = "256",
-          value_parser = clap::value_parser!(u32).range(..=524_288))]
+    /// Size of each value, e.g. 256 or 16KiB
+    #[arg(long, value_name = "SIZE", default_value = "256", value_parser = parse_value_size)]
     pub value_size: u32,
     /// Number of distinct keys
     #[arg(long, default_value = "10000", value_parser = clap::value_parser!(u64).range(1..))]
@@ -81,6 +80,11 @@ pub struct BenchArgs {
     /// Output format. JSON also has all parameters
     #[arg(short, long, value_enum, default_value = "table")]
     pub output: OutputFormat,
+}
+
+fn parse_value_size(text: &str) -> Result<u32, String> {
+    let bytes = u32::try_from(parse_size(text)?).ok().filter(|bytes| *bytes <= 512 << 10);
+    bytes.ok_or_else(|| "expected at most 512KiB".to_owned())
 }
 
 impl BenchArgs {
