@@ -20,8 +20,8 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use super::common::names::KV_PREFIX;
 use super::common::params::{self, Params};
 use super::common::proposals::messages::{self, Write, WriteResult};
-use super::http::admin::faults::FaultParser;
-use super::http::data::log_entry::LoggedTxn;
+use super::http::admin::faults::parse_fault;
+use super::http::data::log_entry::txn_json;
 use super::http::data::{put, txn};
 use super::server::h2_authority;
 
@@ -83,7 +83,7 @@ fn frame(bytes: &[u8]) {
 
 fn transaction(bytes: &[u8]) {
     let Ok(read) = txn::parse(bytes) else { return };
-    let written = serde_json::json!(LoggedTxn::from(&read)).to_string();
+    let written = serde_json::json!(txn_json(&read)).to_string();
     assert_eq!(txn::parse(written.as_bytes()).ok(), Some(read), "U1: a transaction: {written}");
 }
 
@@ -152,9 +152,8 @@ fn body(bytes: &Bytes) {
 }
 
 fn fault(bytes: &[u8]) {
-    let Ok(serde_json::Value::Object(body)) = serde_json::from_slice(bytes) else { return };
-    let Ok(me) = "node1".parse::<NodeName>() else { return };
-    if let Ok((_, duration)) = (FaultParser { body, members: &[], me: &me }).parse() {
+    let Ok(request) = serde_json::from_slice(bytes) else { return };
+    if let Ok((_, duration)) = parse_fault(&request, &[]) {
         assert!(duration > Duration::ZERO, "a fault must have a duration");
     }
 }

@@ -12,7 +12,6 @@ use bitacora_wal::WalError;
 
 /// Why a node could not start or had to stop.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum NodeError {
     #[error("cannot listen on {listen}: {source}")]
     Listen {

@@ -18,99 +18,12 @@ mod security;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bitacora_api::{Finding, Report, Severity};
 use bitacora_types::{NodeName, names};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::options::Options;
-pub use self::security::{ExpiringToken, Security};
-
 use super::{ClusterHealth, Liveness, Member, MemberStatus, SnapshotProgress, SpaceLevel};
-
-/// The report of a node about itself. Older versions leave out some fields.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts in a JSON document")]
-pub struct Report {
-    /// Its name.
-    pub node: String,
-    /// Its cluster; `None` if it belongs to none.
-    pub cluster_id: Option<String>,
-    /// What its disk has lost, as a sentence. Then it takes no part in the cluster.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub lost_entries: Option<String>,
-    /// Size of the data that it has quarantined after such a loss.
-    pub quarantined_bytes: u64,
-    /// How its state is corrupt, or differs from that of other nodes.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub divergence: Option<String>,
-    /// Whether it serves no data because of that.
-    pub fenced: bool,
-    /// Why it cannot call its leader, although heartbeats arrive. Then it is not ready.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub leader_call_error: Option<String>,
-    /// What it waits for while it belongs to no cluster.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub waiting_for: Option<String>,
-    /// Its raft id.
-    pub raft_id: Option<u64>,
-    /// The version of bitacora that it runs.
-    pub version: String,
-    /// `leader`, `follower`, `candidate` or `learner`.
-    pub role: String,
-    /// Its term.
-    pub term: u64,
-    /// The last index that it knows to be committed.
-    pub commit_index: Option<u64>,
-    /// The last index that it has applied.
-    pub applied_index: Option<u64>,
-    /// Its process id.
-    pub pid: Option<u32>,
-    /// How long the process has been running.
-    pub uptime_ms: Option<u64>,
-    /// Its wall clock. A version that does not report it does not report the fields below either.
-    pub clock_unix_ms: Option<u64>,
-    /// Size of the disk that has the data directory.
-    pub disk_size_bytes: Option<u64>,
-    /// Free space on this disk.
-    pub disk_free_bytes: Option<u64>,
-    /// Whether it refuses writes because of too little space.
-    pub disk_full: bool,
-    /// Whether its keys and values have reached their limit.
-    pub state_full: bool,
-    /// Its resident memory without the page cache; `None` on systems other than Linux.
-    pub memory_used_bytes: Option<u64>,
-    /// Its memory limit.
-    pub memory_max_bytes: u64,
-    /// Why its last scheduled backup has failed, while it leads.
-    pub backup_error: Option<String>,
-    /// How far back its history reaches; `None` if it has no changes.
-    pub history_age_ms: Option<u64>,
-    /// Whether memory limits that history.
-    pub history_full: bool,
-    /// What was scarce in the last minute, and for which tenant.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub shortage: Option<String>,
-    /// The progress of the snapshot that it is receiving, if any.
-    pub snapshot: Option<SnapshotProgress>,
-    /// Usual duration of a recent sync of its log.
-    pub fsync_p50_ms: Option<f64>,
-    /// Longest duration of a recent sync of its log.
-    pub fsync_max_ms: Option<f64>,
-    /// How long entries have been waiting for a sync that has not finished.
-    pub fsync_pending_ms: Option<f64>,
-    /// 95th percentile of the recent delays of its runtime.
-    pub runtime_lag_p95_ms: Option<f64>,
-    /// Longest recent delay of its runtime.
-    pub runtime_lag_max_ms: Option<f64>,
-    /// Options that other nodes depend on.
-    pub options: Option<Options>,
-    /// Active faults, in words; `None` if fault injection is disabled.
-    pub faults: Option<Vec<String>>,
-    /// Its access control settings.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub security: Option<Security>,
-}
 
 /// A member: as the membership has it, as the leader sees it, and as it reports itself.
 #[derive(Debug, Clone)]
@@ -153,48 +66,8 @@ impl MemberReport {
     }
 }
 
-names! {
-    /// How serious a finding is.
-    Severity {
-        /// Healthy.
-        Ok = "ok",
-        /// For information. Nothing is wrong.
-        Note = "note",
-        /// The cluster works, but the next failure may stop it.
-        Warning = "warning",
-        /// Something does not work.
-        Critical = "critical",
-    }
-}
-
-/// One finding.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct Finding {
-    /// How serious it is.
-    pub severity: Severity,
-    /// The kind of finding.
-    pub code: &'static str,
-    /// The node that it is about, if it is about one.
-    pub node: Option<NodeName>,
-    /// What was found.
-    pub message: String,
-    /// What to do next.
-    pub action: String,
-}
-
-impl Severity {
-    fn finding(
-        self,
-        code: &'static str,
-        what: impl Into<String>,
-        next: impl Into<String>,
-    ) -> Finding {
-        Finding { severity: self, code, node: None, message: what.into(), action: next.into() }
-    }
-}
-
 /// All findings about a cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Diagnosis {
     /// The most serious finding; notes do not count.
     pub status: Severity,
@@ -483,6 +356,7 @@ fn versions(input: &DiagnosisInput<'_>) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
+    use bitacora_api::Options;
     use bitacora_consensus::followers::VOTER_LAG_MAX_ENTRIES;
     use bitacora_types::RaftId;
 
@@ -551,7 +425,7 @@ mod tests {
     }
 
     fn summarize(found: &[Finding]) -> Vec<(&'static str, Severity)> {
-        found.iter().map(|finding| (finding.code, finding.severity)).collect()
+        found.iter().map(|finding| (&*finding.code.clone().leak(), finding.severity)).collect()
     }
 
     fn codes(members: &[MemberReport]) -> Vec<(&'static str, Severity)> {
@@ -592,7 +466,7 @@ mod tests {
             found.into_iter().map(|finding| (finding.code, finding.message)).collect::<Vec<_>>()
         };
         let well = "fault_tolerance";
-        assert_eq!(summarize(1000, 20, 150).iter().map(|it| it.0).collect::<Vec<_>>(), [well]);
+        assert_eq!(summarize(1000, 20, 150).into_iter().map(|it| it.0).collect::<Vec<_>>(), [well]);
         let large = &summarize(8000, 50, 500)[0];
         assert_eq!(large.0, "body_limit_mismatch");
         assert!(large.1.starts_with("n2 accepts bodies of up to 8000 bytes from clients, n"));
@@ -895,7 +769,7 @@ mod tests {
         let four = diagnosis(&["n1", "n2", "n3", "n4"].map(member_report));
         assert_eq!(four.status, Severity::Ok);
         let even = &four.findings[0];
-        assert_eq!((even.code, even.severity), ("even_voters", Severity::Note));
+        assert_eq!((even.code.as_str(), even.severity), ("even_voters", Severity::Note));
         assert_eq!(even.message, "4 voters survive 1 failure, as 3 do");
         let two = diagnosis(&["n1", "n2"].map(member_report)).findings;
         let even = two.iter().find(|finding| finding.code == "even_voters").unwrap();

@@ -8,25 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_admission::Exhausted;
+pub use bitacora_api::Outcome as WriteOutcome;
 use bitacora_consensus::error::ProposeError;
 use bitacora_state::HistoryCompacted;
 use bitacora_state::command::Denied;
 use bitacora_state::command::txn::TxnError;
-use bitacora_types::{Index, Key, LeaseId, NodeName, TokenName, names};
+use bitacora_types::{Index, Key, LeaseId, NodeName, TokenName};
 
 use super::{DiskSpace, Receipt};
-
-names! {
-    /// The outcome of a write.
-    WriteOutcome {
-        /// Nothing happened and nothing will. The client can safely send the write again.
-        NotApplied = "not_applied",
-        /// The write may have happened, or may happen later.
-        Unknown = "unknown",
-        /// The write happened, but not everything else that was requested.
-        Applied = "applied",
-    }
-}
 
 /// Whether a response to a write with an `Idempotency-Key` comes from the log, so that each leader
 /// gives the same one. Any other response says nothing about an earlier attempt.
@@ -134,7 +123,6 @@ pub const UNKNOWN_OUTCOME_ADVICE: &str = "Read the key before you send the write
 
 /// Why a store operation failed.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum StoreError {
     #[error(
         "no leader was found in time. A majority of the nodes must be running and reach each \

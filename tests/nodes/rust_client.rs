@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use bitacora_client::responses::Outcome;
+use bitacora_api::Outcome;
 use bitacora_client::{Client, Error};
 use serde_json::json;
 

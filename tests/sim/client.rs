@@ -245,12 +245,10 @@ impl ClientContext {
     fn request(&self, action: &Action, forward: bool) -> Request<Bytes> {
         let timeout = self.plan.request_timeout.as_millis();
         let timeout = format!("timeout={timeout}ms&forward={forward}");
-        let conditional = |builder: axum::http::request::Builder, condition| match condition {
-            Condition::None => builder,
-            Condition::Absent => builder.header(header::IF_NONE_MATCH, "*"),
-            Condition::Present => builder.header(header::IF_MATCH, "*"),
-            Condition::ModifiedAt(index) => {
-                builder.header(header::IF_MATCH, format!("\"{index}\""))
+        let conditional = |builder: axum::http::request::Builder, condition: Condition| {
+            match condition.header() {
+                None => builder,
+                Some((name, value)) => builder.header(name, value),
             }
         };
         let (builder, body) = match action {
@@ -314,13 +312,9 @@ impl ClientContext {
                     _ => self.report_violation(action, response),
                 }
             }
-            (200, None) => {
-                let existed = json["created"].as_bool().map(|created| !created);
-                let existed = existed.or_else(|| json["deleted"].as_bool());
-                match (json["index"].as_u64(), json["term"].as_u64()) {
-                    (Some(index), Some(term)) => Outcome::Changed { index, term, existed },
-                    _ => self.report_violation(action, response),
-                }
+            (200, None) | (412, _) => {
+                Outcome::from_response(action, status, |_| None, &response.body)
+                    .unwrap_or_else(|| self.report_violation(action, response))
             }
             (507, Some("not_applied")) if code == Some("disk_full") => {
                 self.net.count("refused_by_full_disk");
@@ -331,7 +325,6 @@ impl ClientContext {
                 self.net.count("refused_by_full_state");
                 Outcome::NotApplied
             }
-            (412, _) => Outcome::PreconditionFailed { actual: json["actual"].as_u64() },
             (307 | 408 | 421 | 429 | 503, Some("not_applied") | None) => Outcome::NotApplied,
             (504 | 503 | 500, Some("unknown")) => Outcome::Unknown,
             _ => self.report_violation(action, response),

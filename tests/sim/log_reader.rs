@@ -201,26 +201,13 @@ fn parse_txn(line: &Value) -> Change {
 /// Converts a line of the log for the history checker.
 fn parse_entry(line: &Value) -> Entry {
     let text = |object: &Value, name: &str| object[name].as_str().unwrap_or_default().to_owned();
-    let condition = match (&line["if_match"], &line["if_none_match"]) {
-        (Value::Number(index), _) => Condition::ModifiedAt(index.as_u64().unwrap()),
-        (Value::String(_), _) => Condition::Present,
-        (_, Value::String(_)) => Condition::Absent,
-        _ => Condition::None,
-    };
+    let entry =
+        Entry::from(serde_json::from_value::<bitacora_api::LogEntry>(line.clone()).unwrap());
     let change = match line["kind"].as_str().unwrap() {
         // The writes of `bank`, `counter`, `quota_client` and `lease_client`, which are checked
         // there.
         _ if line["idempotency_key"].is_string() => None,
-        "put" => {
-            Some(Change::Put { key: text(line, "key"), value: text(line, "value"), condition })
-        }
         "delete" if text(line, "key").starts_with("lock-") => None,
-        "delete" => Some(Change::Delete { key: text(line, "key"), condition }),
-        "write" => {
-            let pairs = line["pairs"].as_array().unwrap().iter();
-            let pairs = pairs.map(|pair| (text(pair, "key"), text(pair, "value")));
-            Some(Change::Write { pairs: pairs.collect() })
-        }
         // The writes of `lock_client`, and lease expiry.
         "txn" if line["then"][0]["op"] == "grant" => None,
         "txn" if text(&line["then"][0], "key").starts_with("lock-") => None,
@@ -228,8 +215,7 @@ fn parse_entry(line: &Value) -> Entry {
         "txn" if line["then"][0]["op"] == "compact" => None,
         "txn" if line["then"].as_array().unwrap().iter().any(|it| it["lease"].is_string()) => None,
         "txn" => Some(parse_txn(line)),
-        _ => None,
+        _ => entry.change,
     };
-    let number = |name: &str| line[name].as_u64().unwrap();
-    Entry { index: number("index"), term: number("term"), change }
+    Entry { change, ..entry }
 }

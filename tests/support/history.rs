@@ -4,10 +4,12 @@
 use std::sync::OnceLock;
 use std::time::Instant;
 
+use bitacora_api::{Item, LogEntry};
 use bitacora_verify::{
     Action, Change, Condition, Consistency, Entry, History, NodeLog, Operation, Outcome, Scan,
     ScannedKey, Verdict, VersionedValue,
 };
+use serde::Deserialize;
 use serde_json::Value as Json;
 
 use super::cluster::{Cluster, Node};
@@ -21,11 +23,9 @@ pub fn now_ns() -> u64 {
 }
 
 pub fn request(action: &Action, timeout: &str) -> Request {
-    let conditional = |request: Request, condition: Condition| match condition {
-        Condition::None => request,
-        Condition::Absent => request.header("If-None-Match", "*"),
-        Condition::Present => request.header("If-Match", "*"),
-        Condition::ModifiedAt(index) => request.header("If-Match", format!("\"{index}\"")),
+    let conditional = |request: Request, condition: Condition| match condition.header() {
+        None => request,
+        Some((name, value)) => request.header(name, value),
     };
     let key_target = |key: &str| format!("/v1/kv/{key}?timeout={timeout}");
     match action {
@@ -49,37 +49,16 @@ pub fn request(action: &Action, timeout: &str) -> Request {
 
 /// What a response proves. `None` if the response breaks the contract.
 pub fn outcome(action: &Action, response: &Response) -> Option<Outcome> {
-    if let Action::Get { .. } = action {
-        let number = |name: &str| response.header(name)?.trim_matches('"').parse::<u64>().ok();
-        return match response.status {
-            200 => {
-                let (value, modify_index) = (response.text(), number("etag")?);
-                let found = Some(VersionedValue { value, modify_index });
-                Some(Outcome::Read { index: number("bitacora-index")?, found })
-            }
-            // A node that has not applied any entry yet reports no index.
-            404 if response.code() == "key_not_found" => {
-                Some(Outcome::Read { index: number("bitacora-index").unwrap_or(0), found: None })
-            }
-            408 | 500 | 503 | 504 => Some(Outcome::Unknown),
-            _ => None,
-        };
-    }
-    let json: Json = serde_json::from_slice(&response.body).ok()?;
-    let number = |name: &str| json[name].as_u64();
-    match (response.status, json["outcome"].as_str()) {
-        (200, None) => {
-            let created = json["created"].as_bool().map(|created| !created);
-            let existed = json["deleted"].as_bool().or(created);
-            Some(Outcome::Changed { index: number("index")?, term: number("term")?, existed })
-        }
-        (412, Some("not_applied")) => {
-            Some(Outcome::PreconditionFailed { actual: number("actual") })
-        }
-        (408 | 503 | 507, Some("not_applied")) => Some(Outcome::NotApplied),
-        (500 | 503 | 504, Some("unknown")) => Some(Outcome::Unknown),
-        _ => None,
-    }
+    let is_expected = match (action, response.status) {
+        (_, 200) | (Action::Get { .. }, 408 | 500 | 503 | 504) => true,
+        (Action::Get { .. }, status) => status == 404 && response.code() == "key_not_found",
+        (Action::Change(_), status) => matches!(
+            (status, response.outcome().as_str()),
+            (408 | 412 | 503 | 507, "not_applied") | (500 | 503 | 504, "unknown")
+        ),
+    };
+    Outcome::from_response(action, response.status, |name| response.header(name), &response.body)
+        .filter(|_| is_expected)
 }
 
 /// Reads the whole log and all keys of every running node, and checks them together with the
@@ -110,44 +89,11 @@ pub fn read_node_log(node: &Node) -> NodeLog {
 
 /// All keys of a node that has applied `index` and receives no more entries.
 pub fn scan_keys(node: &Node, index: u64) -> Scan {
-    let item = |line: &Json| ScannedKey {
-        key: text(&line["key"]),
-        value: text(&line["value"]),
-        modify_index: line["modify_index"].as_u64().unwrap(),
-        create_index: Some(line["create_index"].as_u64().unwrap()),
-        version: Some(line["version"].as_u64().unwrap()),
-    };
+    let item = |line: &Json| Item::deserialize(line).unwrap().into();
     Scan { node: node.name.clone(), index, items: node.scan_keys().iter().map(item).collect() }
-}
-
-fn text(value: &Json) -> String {
-    value.as_str().unwrap().to_owned()
 }
 
 /// Converts a line of `GET /v1/log`.
 pub fn parse_entry(line: &Json) -> Entry {
-    let key = || text(&line["key"]);
-    let pair = |pair: &Json| (text(&pair["key"]), text(&pair["value"]));
-    let change = match line["kind"].as_str().unwrap() {
-        "put" => {
-            let (value, condition) = (text(&line["value"]), condition(line));
-            Some(Change::Put { key: key(), value, condition })
-        }
-        "delete" => Some(Change::Delete { key: key(), condition: condition(line) }),
-        "write" => {
-            let pairs = line["pairs"].as_array().unwrap().iter().map(pair).collect();
-            Some(Change::Write { pairs })
-        }
-        _ => None,
-    };
-    let number = |name: &str| line[name].as_u64().unwrap();
-    Entry { index: number("index"), term: number("term"), change }
-}
-
-fn condition(line: &Json) -> Condition {
-    match (&line["if_match"], &line["if_none_match"]) {
-        (Json::Null, Json::Null) => Condition::None,
-        (Json::Null, _) => Condition::Absent,
-        (wanted, _) => wanted.as_u64().map_or(Condition::Present, Condition::ModifiedAt),
-    }
+    LogEntry::deserialize(line).unwrap().into()
 }

@@ -23,7 +23,7 @@ use crate::error::{
 use crate::hedge;
 use crate::node_url::{HTTPS, normalize_url, normalize_urls};
 use crate::request::Request;
-use crate::responses::{Cluster, Heartbeat, ListedMember, Outcome, Problem};
+use bitacora_api::{Cluster, ClusterMember, Heartbeat, Outcome, Problem};
 
 /// The nodes that `bitacora up` starts by default.
 pub const LOCAL_NODES: &str = "127.0.0.1:5000,127.0.0.1:5001,127.0.0.1:5002";
@@ -210,7 +210,7 @@ impl Client {
     }
 
     /// The URL at which this client reaches a member. Advertised URLs always start with `http://`.
-    pub fn member_url(&self, member: &ListedMember) -> Result<String, Error> {
+    pub fn member_url(&self, member: &ClusterMember) -> Result<String, Error> {
         let uses_tls = self.urls.iter().any(|url| url.starts_with(HTTPS));
         let url = &member.url;
         let url = if uses_tls { url.replacen("http://", HTTPS, 1) } else { url.clone() };
@@ -452,7 +452,7 @@ impl Client {
         let heartbeats = self.heartbeats().await;
         for (url, heartbeat) in std::mem::take(&mut self.urls).into_iter().zip(heartbeats) {
             let Heartbeat { node, cluster_id, .. } = heartbeat.unwrap_or_default();
-            let is_member = cluster_id == cluster.cluster_id;
+            let is_member = cluster_id.as_ref() == Some(&cluster.cluster_id);
             // A node that is down, or belongs to no cluster yet, may be a member later.
             if is_member || cluster_id.is_none() {
                 self.urls.push(url);
@@ -665,7 +665,7 @@ mod tests {
     #[test]
     fn tls_client_uses_tls_for_discovered_members() {
         let member =
-            ListedMember { url: "http://127.0.0.1:5001".into(), ..ListedMember::default() };
+            ClusterMember { url: "http://127.0.0.1:5001".into(), ..ClusterMember::default() };
         let member_url = |own: &str| {
             let client = Client::new(Vec::<String>::new(), TIMEOUT).unwrap();
             let client = client.with_urls([own], TIMEOUT).unwrap();

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use crate::credentials::TLS_FAILED;
-use crate::responses::{Outcome, Problem};
+use bitacora_api::{Outcome, Problem};
 
 /// What kind of request it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

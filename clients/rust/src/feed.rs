@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::client::{Client, Download, is_explicit_node_list};
 use crate::error::{Error, RequestKind};
 use crate::request::Request;
-use crate::responses::{Problem, StreamError};
+use bitacora_api::{InlineError, Problem};
 
 /// The delay between attempts while no node responds.
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
@@ -201,7 +201,7 @@ impl ResumableStream {
 }
 
 /// Converts the error line with which a node closed its stream.
-fn convert_stream_error(url: String, StreamError { error, detail }: StreamError) -> Error {
+fn convert_stream_error(url: String, InlineError { error, detail, .. }: InlineError) -> Error {
     let kind = RequestKind::Read;
     if !FATAL_ERROR_CODES.contains(&error.as_str()) {
         return Error::ConnectionLost { url, reason: detail, kind };
@@ -254,8 +254,11 @@ mod tests {
     #[test]
     fn stream_errors_are_transient_unless_log_is_trimmed() {
         let convert_stream_error = |code: &str| {
-            let stream_error =
-                StreamError { error: code.to_owned(), detail: "Ask another node.".into() };
+            let stream_error = InlineError {
+                error: code.to_owned(),
+                detail: "Ask another node.".into(),
+                ..InlineError::default()
+            };
             convert_stream_error("http://a:5000".to_owned(), stream_error)
         };
         assert!(convert_stream_error("not_ready").is_transient());

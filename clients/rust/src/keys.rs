@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::feed::{Feed, ResumableStream};
 use crate::lock::Lock;
 use crate::request::{Request, key_path};
-use crate::responses::{Entry, Item, KeyChange, PAGE_MAX, Page, Receipt, WatchEvent};
+use bitacora_api::{Item, KeyChange, LogEntry, PAGE_MAX, Page, Receipt, WatchEvent};
 
 impl Client {
     /// The value of a key; `None` if there is no such key. Sees every write acknowledged before.
@@ -47,7 +47,7 @@ impl Client {
                 .query("limit", Some(PAGE_MAX))
                 .query("cursor", cursor)
                 .timeout(self.timeout);
-            let page: Page<Item> = self.send(&request).await?.json()?;
+            let page: Page = self.send(&request).await?.json()?;
             items.extend(page.items);
             cursor = page.next_cursor;
             if cursor.is_none() {
@@ -79,7 +79,7 @@ impl Client {
 
     /// Follows the log from index `from`. If that entry is no longer retained, the feed fails with
     /// the code `log_trimmed`.
-    pub fn log(&self, from: u64) -> Feed<Entry> {
+    pub fn log(&self, from: u64) -> Feed<LogEntry> {
         let request = Request::new(Method::GET, "/v1/log").query("follow", Some(true));
         Feed::new(ResumableStream::new(self.clone(), request, Some(from)), parse_entry)
     }
@@ -104,16 +104,15 @@ fn path(key: impl AsRef<[u8]>) -> Result<String, Error> {
 }
 
 /// The entry in a line of the log.
-fn parse_entry(line: &[u8]) -> serde_json::Result<Vec<Entry>> {
+fn parse_entry(line: &[u8]) -> serde_json::Result<Vec<LogEntry>> {
     Ok(vec![serde_json::from_slice(line)?])
 }
 
 /// The changes in a line of a watch.
 fn changes(line: &[u8]) -> serde_json::Result<Vec<KeyChange>> {
-    let WatchEvent { index, time_ms, state, changes } = serde_json::from_slice(line)?;
-    let (index, time_ms) = (index.unwrap_or_default(), time_ms.unwrap_or_default());
-    let state = state.into_iter().map(|item| {
-        let index = item.modify_index.unwrap_or_default();
+    let WatchEvent { index, time_ms, state, changes, .. } = serde_json::from_slice(line)?;
+    let state = state.into_iter().flatten().map(|item| {
+        let index = item.modify_index;
         KeyChange { index, op: "put".to_owned(), item, ..KeyChange::default() }
     });
     let changes = changes.into_iter().map(|change| KeyChange { index, time_ms, ..change });
@@ -128,7 +127,7 @@ mod tests {
     fn a_watch_gives_one_change_after_the_other_each_with_its_index() {
         let text = |one: KeyChange| {
             let KeyChange { index, op, item, .. } = one;
-            format!("{index} {op} {} {}", item.key, item.value.unwrap_or_default())
+            format!("{} {op} {} {}", index.unwrap(), item.key, item.value.unwrap_or_default())
         };
         let seen = |line: &str| -> Vec<String> {
             changes(line.as_bytes()).unwrap().into_iter().map(text).collect()

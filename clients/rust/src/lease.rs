@@ -3,7 +3,7 @@
 //! [`Client::send`](crate::Client::send) sends these requests. The query parameter `lease` of a
 //! `PUT` adds a key to a lease.
 
-use serde::Deserialize;
+pub use bitacora_api::Lease;
 use serde_json::json;
 
 use crate::client::Method;
@@ -12,19 +12,6 @@ use crate::request::Request;
 
 /// The path of all leases.
 pub const PATH: &str = "/v1/leases";
-
-/// A lease, as the nodes return it.
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default)]
-pub struct Lease {
-    /// Its id.
-    #[serde(rename = "lease")]
-    pub id: String,
-    /// How long it lasts without a keep-alive.
-    pub ttl_ms: u64,
-    /// How much of this time is left.
-    pub remaining_ms: u64,
-}
 
 /// The request for a new lease. `ttl` is how long it lasts without a keep-alive, like `30s`. The
 /// response is a [`Lease`].

@@ -1,5 +1,6 @@
 //! The Rust client of bitacora.
 #![doc = include_str!("../README.md")]
+#![warn(missing_docs)]
 
 mod ca_verifier;
 mod client;
@@ -12,8 +13,8 @@ pub mod lease;
 mod lock;
 mod node_url;
 mod request;
-pub mod responses;
 
+pub use bitacora_api as api;
 pub use client::{Client, Method, Response};
 pub use credentials::Credentials;
 pub use error::{Error, RequestKind, TransportError};

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use bitacora_client::responses::{Cluster, Heartbeat, ListedMember};
+use bitacora_api::{Cluster, ClusterHealth, ClusterMember, Heartbeat, Objection, Plan};
 use bitacora_client::{Error, Method, Request, RequestKind};
 use bitacora_types::{NodeName, parse_duration};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::Deserialize;
 use serde_json::json;
 
 use super::error::CliError;
@@ -138,9 +137,7 @@ async fn members(client: ClientArgs) -> Result<Exit, CliError> {
         return Ok(Exit::Ok);
     }
     output::print_stderr(&local_view_warning(&cluster));
-    // Versions without the field `view` may have asked the leader.
-    let is_older = cluster.view.is_empty() && cluster.leader.is_some();
-    Ok(if is_older { Exit::Ok } else { Exit::Error })
+    Ok(Exit::Error)
 }
 
 fn local_view_warning(cluster: &Cluster) -> String {
@@ -154,14 +151,14 @@ fn local_view_warning(cluster: &Cluster) -> String {
 
 fn format_members(cluster: &Cluster) -> String {
     let leads = |name: &str| cluster.leader.as_deref() == Some(name);
-    let row = |member: &ListedMember| {
+    let row = |member: &ClusterMember| {
         vec![
             member.name.clone(),
             member.url.clone(),
             member.role.clone(),
             if leads(&member.name) { "yes" } else { "" }.to_owned(),
-            crate::status::format_lag(member),
-            or_dash(member.last_ack_ms.map(|ms| format!("{ms:.0} ms ago"))),
+            crate::status::format_lag(member.lag_entries, member.catch_up),
+            or_dash(member.last_ack_ms.map(|ms| format!("{ms} ms ago"))),
         ]
     };
     let rows: Vec<_> = cluster.members.iter().map(row).collect();
@@ -175,8 +172,8 @@ async fn submit_change(request: Request, args: MembershipChangeArgs) -> Result<E
         .timeout(args.client.timeout)
         .query("dry_run", args.dry_run.then_some(true))
         .query("force", args.force.then_some(true));
-    let plan = args.client.send_and_print(&request, ChangePlan::describe).await?;
-    Ok(plan.map_or(Exit::Ok, |plan| plan.exit_code()))
+    let plan = args.client.send_and_print(&request, describe_plan).await?;
+    Ok(plan.map_or(Exit::Ok, |plan| exit_code(&plan)))
 }
 
 async fn transfer(args: TransferArgs) -> Result<Exit, CliError> {
@@ -210,10 +207,10 @@ async fn transfer(args: TransferArgs) -> Result<Exit, CliError> {
         }
         response => response?,
     };
-    let render = |plan: &ChangePlan| {
-        if args.dry_run { plan.describe() } else { format!("done: {}", plan.change) }
+    let render = |plan: &Plan| {
+        if args.dry_run { describe_plan(plan) } else { format!("done: {}", plan.change) }
     };
-    Ok(print_response(&response, args.client.output, render)?.exit_code())
+    Ok(exit_code(&print_response(&response, args.client.output, render)?))
 }
 
 fn report_no_op(reason: &str, format: OutputFormat) -> Exit {
@@ -225,73 +222,39 @@ fn report_no_op(reason: &str, format: OutputFormat) -> Exit {
     Exit::Ok
 }
 
-/// What the leader reports about a change.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct ChangePlan {
-    change: String,
-    done: bool,
-    allowed: bool,
-    objections: Vec<Objection>,
-    notes: Vec<String>,
-    before: ClusterHealth,
-    after: ClusterHealth,
+fn describe_health(health: &ClusterHealth) -> String {
+    let learners = match health.learners.as_slice() {
+        [] => String::new(),
+        names => format!("; learners {}", names.join(", ")),
+    };
+    format!(
+        "voters {} ({} responding, quorum {}, failure tolerance {}){learners}",
+        health.voters.join(", "),
+        health.active_voters,
+        health.quorum,
+        health.fault_tolerance
+    )
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Objection {
-    reason: String,
-    may_be_forced: bool,
+fn exit_code(plan: &Plan) -> Exit {
+    if plan.done || plan.allowed { Exit::Ok } else { Exit::Error }
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct ClusterHealth {
-    voters: Vec<String>,
-    learners: Vec<String>,
-    quorum: u64,
-    active_voters: u64,
-    fault_tolerance: u64,
-}
-
-impl ClusterHealth {
-    fn describe(&self) -> String {
-        let learners = match self.learners.as_slice() {
-            [] => String::new(),
-            names => format!("; learners {}", names.join(", ")),
-        };
-        format!(
-            "voters {} ({} responding, quorum {}, failure tolerance {}){learners}",
-            self.voters.join(", "),
-            self.active_voters,
-            self.quorum,
-            self.fault_tolerance
-        )
+fn describe_plan(plan: &Plan) -> String {
+    let verdict = match (plan.done, plan.allowed) {
+        (true, _) => "done",
+        (false, true) => "would happen",
+        (false, false) => "would be refused",
+    };
+    let mut lines = vec![format!("{verdict}: {}", plan.change)];
+    lines.push(format!("  before: {}", describe_health(&plan.before)));
+    lines.push(format!("  after:  {}", describe_health(&plan.after)));
+    for Objection { reason, may_be_forced } in &plan.objections {
+        let hint = if *may_be_forced { " (--force overrides this)" } else { "" };
+        lines.push(format!("  objection: {reason}{hint}"));
     }
-}
-
-impl ChangePlan {
-    fn exit_code(&self) -> Exit {
-        if self.done || self.allowed { Exit::Ok } else { Exit::Error }
-    }
-
-    fn describe(&self) -> String {
-        let verdict = match (self.done, self.allowed) {
-            (true, _) => "done",
-            (false, true) => "would happen",
-            (false, false) => "would be refused",
-        };
-        let mut lines = vec![format!("{verdict}: {}", self.change)];
-        lines.push(format!("  before: {}", self.before.describe()));
-        lines.push(format!("  after:  {}", self.after.describe()));
-        for Objection { reason, may_be_forced } in &self.objections {
-            let hint = if *may_be_forced { " (--force overrides this)" } else { "" };
-            lines.push(format!("  objection: {reason}{hint}"));
-        }
-        lines.extend(self.notes.iter().map(|note| format!("  note: {note}")));
-        lines.join("\n")
-    }
+    lines.extend(plan.notes.iter().map(|note| format!("  note: {note}")));
+    lines.join("\n")
 }
 
 #[cfg(test)]
@@ -300,7 +263,7 @@ mod tests {
 
     #[test]
     fn plan_output_lists_objections() {
-        let plan: ChangePlan = serde_json::from_value(json!({
+        let plan: Plan = serde_json::from_value(json!({
             "change": "node3 is removed", "done": false, "allowed": false,
             "objections": [{"reason": "writes would stop", "may_be_forced": true}],
             "notes": ["node3 leads"],
@@ -308,7 +271,7 @@ mod tests {
             "after": {"voters": ["a"], "learners": ["c"], "quorum": 1, "active_voters": 1},
         }))
         .unwrap();
-        let told = plan.describe();
+        let told = describe_plan(&plan);
         assert!(told.starts_with("would be refused: node3 is removed\n"), "{told}");
         assert!(told.contains("before: voters a, b (2 responding, quorum 2, failure tolerance 0)"));
         assert!(told.contains("objection: writes would stop (--force overrides this)"));

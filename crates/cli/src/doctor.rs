@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bitacora_client::responses::{Diagnosis, Finding};
+use bitacora_api::{Diagnosis, Finding, Severity};
 use bitacora_client::tools::{group_by_cause, is_explicit_node_list};
 use bitacora_client::{Client, Error, Method, Request};
 use futures_util::StreamExt;
@@ -35,7 +35,7 @@ pub async fn doctor(args: ClientArgs) -> Result<Exit, CliError> {
     run_diagnosis(
         &args,
         |diagnosis, _| format_diagnosis(diagnosis),
-        |diagnosis| exit_code(&diagnosis.status),
+        |diagnosis| exit_code(diagnosis.status),
     )
     .await
 }
@@ -64,7 +64,7 @@ pub async fn run_diagnosis(
     }
     views.retain(|(view, _)| view.cluster_id != diagnosis.cluster_id);
     for (Diagnosis { served_by, cluster_id, status, .. }, _) in &views {
-        let cluster = cluster_id.as_deref().unwrap_or("none");
+        let cluster = if cluster_id.is_empty() { "none" } else { cluster_id };
         output::print_stderr(&format!(
             "bitacora: warning: {served_by} belongs to another cluster, {cluster}, whose status is \
              {status}. This report does not cover it: query it separately"
@@ -148,10 +148,10 @@ fn report_no_diagnosis(unresponsive: &str, format: OutputFormat) {
 }
 
 /// This command gives the exit codes 1 and 2 a meaning of their own, which its help explains.
-fn exit_code(status: &str) -> Exit {
+fn exit_code(status: Severity) -> Exit {
     match status {
-        "ok" => Exit::Ok,
-        "warning" => Exit::Error,
+        Severity::Ok => Exit::Ok,
+        Severity::Warning => Exit::Error,
         _ => Exit::Unknown,
     }
 }
@@ -172,7 +172,7 @@ fn format_diagnosis(diagnosis: &Diagnosis) -> String {
     let mut lines = vec![format_heading(diagnosis)];
     for found in &diagnosis.findings {
         lines.push(format_finding(found));
-        if found.severity != "ok" {
+        if found.severity != Severity::Ok {
             lines.push(format!("            next: {}", found.action));
         }
     }
@@ -192,7 +192,8 @@ mod tests {
         let text = format_diagnosis(&diagnosis);
         assert!(text.starts_with("warning: n1 leads in term 4, according to n1\n  warning "));
         assert!(text.contains("next: start it") && !text.contains("next: nothing"), "{text}");
-        let codes = ["ok", "warning", "critical", "?"].map(|status| exit_code(status).code());
+        let codes = [Severity::Ok, Severity::Warning, Severity::Critical, Severity::default()]
+            .map(|status| exit_code(status).code());
         assert_eq!(codes, [0, 1, 2, 2]);
     }
 

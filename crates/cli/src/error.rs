@@ -4,7 +4,7 @@
 
 use std::io;
 
-use bitacora_client::responses::Outcome;
+use bitacora_api::Outcome;
 use bitacora_client::{Error, RequestKind};
 use bitacora_os::disk;
 use serde_json::{Map, Value as Json, json};
@@ -19,7 +19,6 @@ pub fn is_denied(error: &Error) -> bool {
 
 /// The error of a command.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the texts of the variants show what their fields are")]
 pub enum CliError {
     /// A request to the nodes has failed.
     #[error(transparent)]
@@ -118,7 +117,7 @@ impl CliError {
 
 #[cfg(test)]
 mod tests {
-    use bitacora_client::responses::Problem;
+    use bitacora_api::Problem;
 
     use super::*;
 

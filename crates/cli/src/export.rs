@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora_client::responses::{Item, PAGE_MAX, Page};
+use bitacora_api::{PAGE_MAX, Page};
 use bitacora_client::{Client, Error, Method, Request};
 use serde::{Deserialize, Serialize};
 
@@ -64,7 +64,7 @@ pub(super) struct KeyLine {
 
 impl KeyLine {
     /// The lines for a page of a list.
-    pub(super) fn from_page(page: Page<Item>) -> impl Iterator<Item = Self> {
+    pub(super) fn from_page(page: Page) -> impl Iterator<Item = Self> {
         page.items.into_iter().map(move |item| Self {
             ttl_ms: item.lease.as_ref().and_then(|lease| page.lease_ttls_ms.get(lease)).copied(),
             key: item.key_base64.is_none().then_some(item.key),
@@ -102,9 +102,9 @@ impl<'a> Pages<'a> {
         Self { client, next: Some(first.query("limit", Some(PAGE_MAX))) }
     }
 
-    pub(super) async fn next(&mut self) -> Result<Option<Page<Item>>, Error> {
+    pub(super) async fn next(&mut self) -> Result<Option<Page>, Error> {
         let Some(mut request) = self.next.take() else { return Ok(None) };
-        let page: Page<Item> = self.client.send(&request).await?.json()?;
+        let page: Page = self.client.send(&request).await?.json()?;
         request.query.retain(|(name, _)| !["at", "cursor"].contains(name));
         let next = |cursor| request.query("at", page.index).query("cursor", Some(cursor));
         self.next = page.next_cursor.as_ref().map(next);

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use bitacora_client::responses::{Fault, FaultsResponse};
+use bitacora_api::{Fault, FaultList};
 use bitacora_client::{Client, Error, Method, Request, RequestKind};
 use serde::Serialize;
 use serde_json::{Value as Json, json};
@@ -109,7 +109,7 @@ async fn run_on_node(args: &FaultArgs, client: &Client, node: &str) -> Result<Ex
         output::print_line(&curl_command(&request, &at));
         return Ok(Exit::Ok);
     }
-    let render = |faults: &FaultsResponse| output::with_invocation_path(&format_faults(faults));
+    let render = |faults: &FaultList| output::with_invocation_path(&format_faults(faults));
     print_response(&at.send(&request).await?, args.client.output, render)?;
     Ok(Exit::Ok)
 }
@@ -197,7 +197,7 @@ async fn list_all(args: &ClientArgs, client: &Client) -> Result<Exit, CliError> 
     Ok(exit)
 }
 
-fn format_faults(faults: &FaultsResponse) -> String {
+fn format_faults(faults: &FaultList) -> String {
     let node = &faults.node;
     if let Some(injected) = &faults.injected {
         let then = match injected.kind.as_str() {
@@ -233,7 +233,7 @@ pub fn describe_fault(fault: &Fault) -> String {
         "slow-peer" => format!("each message to or from {peer} takes {delay} ms longer{direction}"),
         "drop" => format!("{percent} % of the messages to and from {peer} are lost{direction}"),
         "crash" => "the process exits immediately, like kill -9".to_owned(),
-        "panic" => format!("panic in: {}", fault.site.as_deref().unwrap_or("request")),
+        "panic" => format!("panic in: {}", fault.r#in.as_deref().unwrap_or("request")),
         other => other.to_owned(),
     };
     match fault.remaining_ms {
@@ -249,7 +249,7 @@ pub fn describe_fault(fault: &Fault) -> String {
 mod tests {
     use super::*;
 
-    fn faults(text: &str) -> FaultsResponse {
+    fn faults(text: &str) -> FaultList {
         serde_json::from_str(text).unwrap()
     }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora_client::responses::Receipt;
+use bitacora_api::{OperationResult, Receipt};
 use bitacora_client::{Client, Error, Method, Request, lease};
 use bitacora_types::{Key, LeaseId, Value};
 use serde::Serialize;
@@ -322,8 +322,12 @@ impl Importer {
         }
         let grant = |(_, ttl_ms): &(_, u64)| json!({"op": "grant", "ttl": format!("{ttl_ms}ms")});
         let receipt = self.transact(missing.iter().map(grant).collect()).await?;
-        let granted = receipt.results.iter().filter_map(|result| result.get("lease")?.as_str());
-        self.leases.extend(missing.into_iter().map(|(id, _)| id).zip(granted.map(str::to_owned)));
+        let granted =
+            receipt.effect.results.into_iter().flatten().filter_map(|result| match result {
+                OperationResult::Grant { lease } => Some(lease),
+                _ => None,
+            });
+        self.leases.extend(missing.into_iter().map(|(id, _)| id).zip(granted));
         Ok(())
     }
 

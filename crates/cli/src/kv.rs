@@ -4,11 +4,12 @@ use std::path::PathBuf;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora_client::responses::{Item, PAGE_MAX, Page, Receipt};
+use bitacora_api::{Effect, Item, OperationResult, PAGE_MAX, Page, Receipt};
 use bitacora_client::tools::key_path;
 use bitacora_client::{Method, Request};
 use bitacora_types::{Key, LeaseId};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use serde_json::json;
 
 use super::curl::{BodySource, curl_command_with_body, shell_quote};
 use super::error::CliError;
@@ -219,7 +220,10 @@ pub async fn del(args: DelArgs) -> Result<Exit, CliError> {
     }
     let prefix = args.prefix.unwrap_or_default();
     let body = serde_json::json!({"then": [{"op": "delete", "prefix": prefix}]}).to_string();
-    let count = |receipt: &Receipt| receipt.results.first()?.get("deleted")?.as_u64();
+    let count = |receipt: &Receipt| match receipt.effect.results.as_deref()? {
+        [OperationResult::Delete { deleted }] => *deleted,
+        _ => None,
+    };
     let describe = |receipt: &Receipt| format!("{} keys deleted", or_dash(count(receipt)));
     let body = Some(BodySource::Inline(body.into()));
     let receipt = args.write.send(json_request("/v1/txn"), body, |it| Some(describe(it))).await?;
@@ -236,9 +240,16 @@ pub async fn del(args: DelArgs) -> Result<Exit, CliError> {
 /// Sends a JSON object that changes several keys in one entry of the log.
 pub async fn send_json_write(path: &str, args: JsonWriteArgs) -> Result<Exit, CliError> {
     let receipt = args.write.send(json_request(path), Some(args.body.into()), describe_receipt);
-    let Some(Receipt { succeeded, results, .. }) = receipt.await? else { return Ok(Exit::Ok) };
-    for result in results.iter().filter(|_| args.write.client.output == OutputFormat::Table) {
-        output::print_line(&format!("  {}", escape_and_truncate(&result.to_string(), usize::MAX)));
+    let Some(Receipt { effect: Effect { succeeded, results, .. }, .. }) = receipt.await? else {
+        return Ok(Exit::Ok);
+    };
+    for result in
+        results.iter().flatten().filter(|_| args.write.client.output == OutputFormat::Table)
+    {
+        output::print_line(&format!(
+            "  {}",
+            escape_and_truncate(&json!(result).to_string(), usize::MAX)
+        ));
     }
     Ok(if succeeded == Some(false) { Exit::ConditionFailed } else { Exit::Ok })
 }
@@ -285,7 +296,7 @@ pub async fn get(GetArgs { key, read }: GetArgs) -> Result<Exit, CliError> {
         .query("start", Some(key.to_string_lossy()))
         .query("limit", Some(1));
     let page: Page = client.send(&read.add_to(item, read.at.as_ref())).await?.json()?;
-    let Some(item) = page.items.first().filter(|item| item["key"] == *key.to_string_lossy()) else {
+    let Some(item) = page.items.first().filter(|item| item.key == *key.to_string_lossy()) else {
         let why = "there is no such key";
         output::print_line(
             &serde_json::json!({"code": "key_not_found", "detail": why}).to_string(),
@@ -293,7 +304,7 @@ pub async fn get(GetArgs { key, read }: GetArgs) -> Result<Exit, CliError> {
         output::print_stderr(why);
         return Ok(Exit::NotFound);
     };
-    output::print_line(&item.to_string());
+    output::print_line(&json!(item).to_string());
     Ok(Exit::Ok)
 }
 
@@ -333,16 +344,18 @@ pub async fn list(args: ListArgs) -> Result<Exit, CliError> {
 
 fn format_page(page: &Page, format: OutputFormat, keys_only: bool, is_first: bool) -> String {
     if format == OutputFormat::Json {
-        return page.items.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
+        return page
+            .items
+            .iter()
+            .map(|item| json!(item).to_string())
+            .collect::<Vec<_>>()
+            .join("\n");
     }
-    let items = page
-        .items
-        .iter()
-        .map(|item| serde_json::from_value::<Item>(item.clone()).unwrap_or_default());
+    let items = page.items.iter();
     if keys_only {
-        return items.map(|item| format_key(&item, usize::MAX)).collect::<Vec<_>>().join("\n");
+        return items.map(|item| format_key(item, usize::MAX)).collect::<Vec<_>>().join("\n");
     }
-    let rows: Vec<Vec<String>> = items.map(|item| item_row(&item)).collect();
+    let rows: Vec<Vec<String>> = items.map(item_row).collect();
     let text = output::format_table(&["KEY", "INDEX", "VERSION", "VALUE"], &rows);
     let without_head = || text.split_once('\n').map_or("", |(_, rows)| rows).to_owned();
     if is_first { text } else { without_head() }
@@ -383,7 +396,8 @@ fn decoded_length(base64: &str) -> usize {
 
 /// The effect of a write, if its receipt has one.
 fn describe_receipt(receipt: &Receipt) -> Option<String> {
-    let effect = match (receipt.created, receipt.deleted, receipt.succeeded) {
+    let Effect { created, deleted, succeeded, .. } = receipt.effect;
+    let effect = match (created, deleted, succeeded) {
         (Some(true), ..) => "new key",
         (_, Some(false), _) => "the key did not exist",
         (.., Some(true)) => "all conditions hold",
@@ -427,12 +441,12 @@ fn checked_key_path(key: &Key) -> Result<String, CliError> {
 
 #[cfg(test)]
 mod tests {
-    use bitacora_client::responses::Ack;
+    use bitacora_api::Ack;
 
     use super::*;
 
     fn ack(node: &str, role: &str, state: &str, ms: Option<f64>) -> Ack {
-        Ack { node: node.into(), role: role.into(), state: state.into(), ms }
+        Ack { node: node.into(), role: role.into(), state: state.into(), ms, sent_ms: None }
     }
 
     #[test]
@@ -447,7 +461,7 @@ mod tests {
             ],
             quorum: 2,
             voters: 3,
-            created: Some(true),
+            effect: Effect { created: Some(true), ..Effect::default() },
             ..Receipt::default()
         };
         let expected = "index 42, term 3, new key, on disk on 2 of 3 voters\n\
@@ -462,7 +476,10 @@ mod tests {
 
     #[test]
     fn deleting_missing_key_is_reported() {
-        let receipt = Receipt { deleted: Some(false), ..Receipt::default() };
+        let receipt = Receipt {
+            effect: Effect { deleted: Some(false), ..Effect::default() },
+            ..Receipt::default()
+        };
         assert_eq!(describe_receipt(&receipt).unwrap(), "the key did not exist");
     }
 
@@ -472,7 +489,7 @@ mod tests {
             {"key": "a", "value": "x\u{1b}", "modify_index": 4, "version": 1},
             {"key_base64": "Yv8=", "value_base64": "/w==", "modify_index": 5, "version": 2},
         ]);
-        let page = Page { items: items.as_array().unwrap().clone(), ..Page::default() };
+        let page = Page { items: serde_json::from_value(items).unwrap(), ..Page::default() };
         let text = format_page(&page, OutputFormat::Table, false, false);
         assert_eq!(
             text,

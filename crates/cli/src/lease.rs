@@ -1,9 +1,9 @@
 //! `bitacora lease`: grants, renews, revokes and lists leases.
 
+use bitacora_api::Leases;
 use bitacora_client::lease::{Lease, PATH, grant, keep_alive, revoke};
 use bitacora_client::{Method, Request};
 use bitacora_types::LeaseId;
-use serde::Deserialize;
 
 use super::error::CliError;
 use super::exit::Exit;
@@ -46,13 +46,6 @@ enum LeaseCommand {
     List(ClientArgs),
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct LeasePage {
-    leases: Vec<Lease>,
-    next_cursor: Option<String>,
-}
-
 /// Runs the chosen subcommand.
 pub async fn lease(args: LeaseArgs) -> Result<Exit, CliError> {
     let (request, client) = match args.command {
@@ -75,7 +68,7 @@ async fn list(client: ClientArgs) -> Result<Exit, CliError> {
             return Ok(exit);
         }
         let response = http.send(&request).await?;
-        let page: LeasePage = response.json()?;
+        let page: Leases = response.json()?;
         if client.output == OutputFormat::Json {
             output::print_line(response.text().trim_end());
         }
@@ -88,7 +81,7 @@ async fn list(client: ClientArgs) -> Result<Exit, CliError> {
         }
     }
     if client.output == OutputFormat::Table {
-        output::print_line(&output::format_table(&["LEASE", "TTL", "LEFT"], &rows));
+        output::print_line(&output::format_table(&["LEASE", "TTL", "REMAINING"], &rows));
     }
     Ok(Exit::Ok)
 }

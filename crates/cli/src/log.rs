@@ -4,13 +4,13 @@
 //! the next index on another node. It shows no entry twice and leaves out none. If the next entry
 //! has been trimmed, it prints an error and exits.
 
-use bitacora_client::responses::{Entry, PAGE_MAX};
+use bitacora_api::{LogEntry, PAGE_MAX};
 use bitacora_client::tools::StreamEvent;
 use bitacora_client::{Error, Method, Request};
 
 use super::error::CliError;
 use super::exit::Exit;
-use super::kv::format_value;
+use super::kv::{format_key, format_value};
 use super::options::ClientArgs;
 use super::output::{self, OutputFormat, escape_and_truncate, or_dash};
 
@@ -112,7 +112,7 @@ fn print_entry(
     url: &str,
 ) -> Result<bool, Error> {
     let bad = |reason| Error::InvalidResponse { url: url.to_owned(), reason };
-    let entry: Entry = serde_json::from_slice(line).map_err(|error| bad(error.to_string()))?;
+    let entry: LogEntry = serde_json::from_slice(line).map_err(|error| bad(error.to_string()))?;
     advance_cursor(next, entry.index).map_err(bad)?;
     Ok(match format {
         OutputFormat::Json => output::print_bytes(&[line, b"\n"].concat()),
@@ -130,30 +130,29 @@ fn advance_cursor(next: &mut Option<u64>, index: u64) -> Result<(), String> {
 }
 
 /// One entry as a line of text.
-fn format_entry(entry: &Entry) -> String {
+fn format_entry(entry: &LogEntry) -> String {
+    let [voters, learners] =
+        [&entry.voters, &entry.learners].map(|it| it.as_deref().unwrap_or_default());
     let what = match entry.kind.as_str() {
         "put" => {
-            let value = format_value(entry.value.as_deref(), entry.value_base64.as_deref(), 60);
-            format!("{} = {value}", escape_and_truncate(entry.key.as_deref().unwrap_or("-"), 60))
+            let value =
+                format_value(entry.item.value.as_deref(), entry.item.value_base64.as_deref(), 60);
+            format!("{} = {value}", format_key(&entry.item, 60))
         }
-        "delete" => escape_and_truncate(entry.key.as_deref().unwrap_or("-"), 60),
+        "delete" => format_key(&entry.item, 60),
         "write" => {
             let pairs = entry.pairs.iter().map(|pair| {
-                let key = escape_and_truncate(&pair.key, 40);
-                if pair.value.is_none() && pair.value_base64.is_none() {
-                    return format!("{key} deleted");
-                }
+                let key = format_key(pair, 40);
                 let value = format_value(pair.value.as_deref(), pair.value_base64.as_deref(), 40);
                 format!("{key} = {value}")
             });
             pairs.collect::<Vec<_>>().join(", ")
         }
         "txn" => {
-            let parts =
-                [("if", &entry.conditions), ("then", &entry.then), ("else", &entry.otherwise)];
-            let parts = parts.into_iter().filter(|(_, list)| !list.is_empty());
-            let parts = parts.map(|(name, list)| {
-                let list: Vec<_> = list.iter().map(ToString::to_string).collect();
+            let txn = serde_json::json!(entry.txn);
+            let parts = txn.as_object().into_iter().flatten().map(|(name, list)| {
+                let list: Vec<_> =
+                    list.as_array().into_iter().flatten().map(ToString::to_string).collect();
                 format!("{name} {}", escape_and_truncate(&list.join(", "), 80))
             });
             parts.collect::<Vec<_>>().join(" ")
@@ -164,9 +163,9 @@ fn format_entry(entry: &Entry) -> String {
             let token = entry.name.as_ref().or(entry.id.as_ref());
             format!("{} {}", or_dash(entry.action.as_ref()), or_dash(token))
         }
-        "membership" if entry.learners.is_empty() => format!("voters {}", names(&entry.voters)),
+        "membership" if learners.is_empty() => format!("voters {}", names(voters)),
         "membership" => {
-            format!("voters {}; learners {}", names(&entry.voters), names(&entry.learners))
+            format!("voters {}; learners {}", names(voters), names(learners))
         }
         _ => String::new(),
     };

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::error::CliError;
 use super::exit::Exit;
 use super::options::OutputArgs;
-use super::token::{TokenInfo, whoami_request};
+use super::token::{describe, whoami_request};
 use super::{output, secret};
 
 /// The environment variable with the path of a node's cluster secret.
@@ -65,13 +65,14 @@ pub async fn login(args: LoginArgs) -> Result<Exit, CliError> {
     };
     let client = Client::with_credentials(urls_or_default(args.urls), TIMEOUT, credentials)?;
     let response = client.send(&whoami_request()).await?;
-    let (token, details): (TokenInfo, serde_json::Value) = (response.json()?, response.json()?);
+    let (token, details): (bitacora_api::Token, serde_json::Value) =
+        (response.json()?, response.json()?);
     let (urls, Credentials { token: token_text, ca }) =
         (client.urls().to_vec(), client.credentials().clone());
     let nodes = urls.join(",");
     SavedLogin { urls, token: token_text, ca }.save()?;
     args.format.print(&serde_json::json!({"urls": client.urls(), "token": details}), || {
-        let rights = token.describe();
+        let rights = describe(&token);
         output::print_message(&format!(
             "{rights}\ncommands now use {nodes}, until `bitacora logout`"
         ));

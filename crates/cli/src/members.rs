@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use bitacora_api::Cluster;
 use bitacora_client::Client;
-use bitacora_client::responses::Cluster;
 
 /// The URL of each member, by name. A URL that the user has given replaces the one that the member
 /// advertises: outside of a container, the advertised URL may not work.
@@ -16,7 +16,7 @@ pub async fn resolve_member_urls(client: &Client, cluster: &Cluster) -> BTreeMap
     let given = client.urls().iter().zip(heartbeats).filter_map(|(url, heartbeat)| {
         let heartbeat = heartbeat.ok()?;
         // Another cluster may run at one of the default URLs.
-        let is_member = heartbeat.cluster_id == cluster.cluster_id;
+        let is_member = heartbeat.cluster_id.as_ref() == Some(&cluster.cluster_id);
         Some((heartbeat.node, url.clone())).filter(|_| is_member)
     });
     for (name, url) in given {
@@ -31,7 +31,7 @@ pub async fn resolve_member_urls(client: &Client, cluster: &Cluster) -> BTreeMap
 mod tests {
     use std::time::Duration;
 
-    use bitacora_client::responses::ListedMember;
+    use bitacora_api::ClusterMember;
     use tokio::io::AsyncWriteExt;
     use tokio::net::TcpListener;
 
@@ -51,9 +51,8 @@ mod tests {
         };
         let client = Client::new([&url], Duration::from_secs(5)).unwrap();
         let (name, url) = ("node1".to_owned(), advertised.map_or(url, str::to_owned));
-        let listed = vec![ListedMember { name, url, ..ListedMember::default() }];
-        let cluster =
-            Cluster { cluster_id: Some("mine".into()), members: listed, ..Cluster::default() };
+        let listed = vec![ClusterMember { name, url, ..ClusterMember::default() }];
+        let cluster = Cluster { cluster_id: "mine".into(), members: listed, ..Cluster::default() };
         tokio::join!(resolve_member_urls(&client, &cluster), other).0
     }
 

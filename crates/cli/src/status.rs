@@ -2,7 +2,7 @@
 //!
 //! The nodes make the diagnosis that `status` shows ([`super::doctor`]).
 
-use bitacora_client::responses::{CatchUp, Diagnosis, ListedMember};
+use bitacora_api::{CatchUp, CatchUpPhase, DiagnosedMember, Diagnosis, Severity};
 use bitacora_client::{Method, Request};
 
 use super::doctor;
@@ -60,7 +60,7 @@ pub async fn status(args: ClientArgs) -> Result<Exit, CliError> {
 fn format_status(diagnosis: &Diagnosis, urls: &[String]) -> String {
     let mut lines = vec![table(diagnosis), String::new(), doctor::format_heading(diagnosis)];
     lines.extend(diagnosis.findings.iter().map(doctor::format_finding));
-    if diagnosis.status != "ok" {
+    if diagnosis.status != Severity::Ok {
         let short = |url: &String| url.strip_prefix("http://").unwrap_or(url).to_owned();
         let urls = urls.iter().map(short).collect::<Vec<_>>().join(",");
         lines.push(format!("`bitacora doctor --url {urls}` says what to do next"));
@@ -77,7 +77,7 @@ fn table(diagnosis: &Diagnosis) -> String {
     output::format_table(&head, &rows)
 }
 
-fn row(node: &ListedMember, diagnosis: &Diagnosis) -> Vec<String> {
+fn row(node: &DiagnosedMember, diagnosis: &Diagnosis) -> Vec<String> {
     let report = node.report.as_ref().filter(|_| node.reachable);
     // For a node that does not respond, the column ROLE shows the code of its finding.
     let finding = diagnosis.findings.iter().find(|one| one.node.as_ref() == Some(&node.name));
@@ -94,7 +94,7 @@ fn row(node: &ListedMember, diagnosis: &Diagnosis) -> Vec<String> {
         or_dash(report.map(|report| report.term)),
         or_dash(report.and_then(|report| report.commit_index)),
         or_dash(report.and_then(|report| report.applied_index)),
-        format_lag(node),
+        format_lag(node.lag_entries, node.catch_up),
         or_dash(node.last_ack_ms.map(|ms| format!("{ms:.0} ms ago"))),
         or_dash(report.and_then(|report| report.history_age_ms).map(format_age)),
         or_dash(report.and_then(|report| report.uptime_ms).map(format_age)),
@@ -103,9 +103,10 @@ fn row(node: &ListedMember, diagnosis: &Diagnosis) -> Vec<String> {
 }
 
 /// The entries that a member lacks, and its progress if it is catching up.
-pub(crate) fn format_lag(member: &ListedMember) -> String {
-    let entries = or_dash(member.lag_entries);
-    let Some(CatchUp { phase, percent, remaining_ms }) = &member.catch_up else { return entries };
+pub(crate) fn format_lag(entries: Option<u64>, catch_up: Option<CatchUp>) -> String {
+    let entries = or_dash(entries);
+    let Some(CatchUp { phase, percent, remaining_ms }) = catch_up else { return entries };
+    let phase = if phase == CatchUpPhase::Snapshot { "snapshot" } else { "log" };
     let left = remaining_ms.map(|ms| format!(", {} left", format_age(ms.max(1000))));
     format!("{entries} ({phase} {percent}%{})", left.unwrap_or_default())
 }

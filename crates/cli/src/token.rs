@@ -1,8 +1,8 @@
 //! `bitacora token`: creates, lists, renews, rotates and revokes client tokens.
 
+use bitacora_api::{CreatedToken, Token, TokenPrefix, Tokens};
 use bitacora_client::{Method, Request, RequestKind};
 use bitacora_types::TokenName;
-use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
 use super::error::CliError;
@@ -102,40 +102,17 @@ struct RightsArgs {
     admin: bool,
 }
 
-/// A token, as the nodes describe it.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct TokenInfo {
-    /// `None`: the nodes need no token.
-    name: Option<String>,
-    /// Texts; a prefix that is not text is an object.
-    read: Vec<Json>,
-    write: Vec<Json>,
-    metrics: bool,
-    admin: bool,
-    expires_ms: Option<u64>,
-    /// Only in the response to its creation.
-    #[serde(rename = "token")]
-    text: String,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct TokenList {
-    tokens: Vec<TokenInfo>,
-}
-
 /// Runs the chosen subcommand.
 pub async fn token(args: TokenArgs) -> Result<Exit, CliError> {
     match args.command {
         TokenCommand::Create(args) => create(args).await?,
         TokenCommand::List(client) => {
             let request = Request::new(Method::GET, PATH).timeout(client.timeout);
-            client.send_and_print(&request, |list: &TokenList| table(&list.tokens)).await?;
+            client.send_and_print(&request, |list: &Tokens| table(&list.tokens)).await?;
         }
         TokenCommand::Renew(RenewArgs { name, ttl, client }) => {
             let request = post(&format!("{PATH}/{name}/renew"), &json!({"ttl": ttl}), &client);
-            client.send_and_print(&request, TokenInfo::describe).await?;
+            client.send_and_print(&request, describe).await?;
         }
         TokenCommand::Rotate { new: RenewArgs { name, ttl, client }, grace } => {
             let body = json!({"ttl": ttl, "grace": grace});
@@ -150,10 +127,10 @@ pub async fn token(args: TokenArgs) -> Result<Exit, CliError> {
         TokenCommand::Revoke { name, client } => {
             let request = Request::new(Method::DELETE, format!("{PATH}/{name}"));
             let request = request.with_kind(RequestKind::Token).timeout(client.timeout);
-            client.send_and_print(&request, |_: &TokenInfo| format!("{name} revoked")).await?;
+            client.send_and_print(&request, |_: &Token| format!("{name} revoked")).await?;
         }
         TokenCommand::Whoami(client) => {
-            client.send_and_print(&whoami_request(), TokenInfo::describe).await?;
+            client.send_and_print(&whoami_request(), describe).await?;
         }
     }
     Ok(Exit::Ok)
@@ -184,67 +161,67 @@ fn post(path: &str, body: &Json, client: &ClientArgs) -> Request {
 /// Sends a request whose response has a new token, and prints the token.
 async fn issue(request: &Request, client: &ClientArgs) -> Result<(), CliError> {
     let created =
-        client.send_and_print(request, |created: &TokenInfo| created.text.clone()).await?;
+        client.send_and_print(request, |created: &CreatedToken| created.token.clone()).await?;
     if let Some(created) = created.filter(|_| client.output == OutputFormat::Table) {
         output::print_stderr(&format!(
             "{}. The token is not shown again. Give it to a program as BITACORA_TOKEN, or to a \
              person for `bitacora login`",
-            created.describe()
+            describe(&created.details)
         ));
     }
     Ok(())
 }
 
-impl TokenInfo {
-    /// The name, and what the token allows.
-    pub(super) fn describe(&self) -> String {
-        let Some(name) = &self.name else {
-            return "these nodes need no token: everybody may do everything".to_owned();
-        };
-        let mut rights = Vec::new();
-        for (verb, prefixes) in [("read", &self.read), ("change", &self.write)] {
-            if !prefixes.is_empty() {
-                rights.push(format!("{verb} {}", format_prefixes(prefixes)));
-            }
+/// The name, and what the token allows.
+pub(super) fn describe(token: &Token) -> String {
+    let Some(name) = &token.name else {
+        return "these nodes need no token: everybody may do everything".to_owned();
+    };
+    let mut rights = Vec::new();
+    for (verb, prefixes) in [("read", &token.read), ("change", &token.write)] {
+        if let Some(prefixes @ [_, ..]) = prefixes.as_deref() {
+            rights.push(format!("{verb} {}", format_prefixes(prefixes)));
         }
-        if self.metrics {
-            rights.push("read metrics".to_owned());
-        }
-        if self.admin {
-            rights = vec!["do everything".to_owned()];
-        }
-        let deadline = self.expires_ms.map(|ms| format!(" until {}", output::format_utc(ms)));
-        format!("{name} may {}{}", rights.join(", "), deadline.unwrap_or_default())
     }
+    if token.metrics == Some(true) {
+        rights.push("read metrics".to_owned());
+    }
+    if token.admin {
+        rights = vec!["do everything".to_owned()];
+    }
+    let deadline = token.expires_ms.map(|ms| format!(" until {}", output::format_utc(ms)));
+    format!("{name} may {}{}", rights.join(", "), deadline.unwrap_or_default())
+}
 
-    fn row(&self) -> Vec<String> {
-        let flags = [("metrics", self.metrics), ("admin", self.admin)];
-        let flags: Vec<_> =
-            flags.iter().filter(|(_, is_on)| *is_on).map(|(name, _)| *name).collect();
-        let list = |prefixes: &[Json]| {
-            or_dash(Some(format_prefixes(prefixes)).filter(|text| !text.is_empty()))
-        };
-        vec![
-            or_dash(self.name.as_ref()),
-            list(&self.read),
-            list(&self.write),
-            or_dash(Some(flags.join(", ")).filter(|flags| !flags.is_empty())),
-            or_dash(self.expires_ms.map(output::format_utc)),
-        ]
-    }
+fn row(token: &Token) -> Vec<String> {
+    let flags = [("metrics", token.metrics == Some(true)), ("admin", token.admin)];
+    let flags: Vec<_> = flags.iter().filter(|(_, is_on)| *is_on).map(|(name, _)| *name).collect();
+    let list = |prefixes: &Option<Vec<_>>| {
+        or_dash(prefixes.as_deref().map(format_prefixes).filter(|text| !text.is_empty()))
+    };
+    vec![
+        or_dash(token.name.as_ref()),
+        list(&token.read),
+        list(&token.write),
+        or_dash(Some(flags.join(", ")).filter(|flags| !flags.is_empty())),
+        or_dash(token.expires_ms.map(output::format_utc)),
+    ]
 }
 
 /// Prefixes with a star for the rest of the key.
-fn format_prefixes(prefixes: &[Json]) -> String {
-    let text = |prefix: &Json| {
-        let text = prefix.as_str().map_or_else(|| prefix.to_string(), str::to_owned);
+fn format_prefixes(prefixes: &[TokenPrefix]) -> String {
+    let text = |prefix: &TokenPrefix| {
+        let text = match prefix {
+            TokenPrefix::Text(text) => text.clone(),
+            TokenPrefix::Bytes { .. } => json!(prefix).to_string(),
+        };
         format!("{}*", escape_and_truncate(&text, 60))
     };
     prefixes.iter().map(text).collect::<Vec<_>>().join(", ")
 }
 
-fn table(tokens: &[TokenInfo]) -> String {
-    let rows: Vec<_> = tokens.iter().map(TokenInfo::row).collect();
+fn table(tokens: &[Token]) -> String {
+    let rows: Vec<_> = tokens.iter().map(row).collect();
     output::format_table(&["NAME", "READ", "WRITE", "ALSO", "EXPIRES"], &rows)
 }
 
@@ -254,19 +231,19 @@ mod tests {
 
     #[test]
     fn token_description_lists_rights() {
-        let of = |json: Json| serde_json::from_value::<TokenInfo>(json).unwrap();
+        let of = |json: Json| serde_json::from_value::<Token>(json).unwrap();
         let ci = of(json!({
             "name": "ci", "read": ["", {"base64": "/w=="}], "write": ["app/"], "metrics": true,
             "admin": false, "expires_ms": 0, "created_index": 7,
         }));
         assert_eq!(
-            ci.describe(),
+            describe(&ci),
             "ci may read *, {\"base64\":\"/w==\"}*, change app/*, read metrics until \
              1970-01-01 00:00:00Z"
         );
         let admin = of(json!({"name": "admin", "admin": true}));
-        assert_eq!(admin.describe(), "admin may do everything");
-        assert!(of(json!({"name": null, "admin": true})).describe().contains("need no token"));
+        assert_eq!(describe(&admin), "admin may do everything");
+        assert!(describe(&of(json!({"name": null, "admin": true}))).contains("need no token"));
         assert_eq!(
             table(&[admin]),
             "NAME   READ  WRITE  ALSO   EXPIRES\nadmin  -     -      admin  -"

@@ -1,6 +1,6 @@
 //! `bitacora watch` prints new changes of keys, `bitacora history` the old changes of one key.
 
-use bitacora_client::responses::{History, Item, KeyChange, WatchEvent};
+use bitacora_api::{History, Item, KeyChange, WatchEvent};
 use bitacora_client::tools::{StreamEvent, key_path};
 use bitacora_client::{Error, Method, Request};
 use bitacora_types::Key;
@@ -61,7 +61,7 @@ impl WatchArgs {
     fn print_event(&self, StreamEvent { url, text }: StreamEvent) -> Result<bool, Error> {
         let line: WatchEvent = serde_json::from_slice(&text)
             .map_err(|error| Error::InvalidResponse { url, reason: error.to_string() })?;
-        if line.state.is_empty() && line.changes.is_empty() {
+        if line.state.as_ref().is_none_or(Vec::is_empty) && line.changes.is_empty() {
             return Ok(true);
         }
         if self.client.output == OutputFormat::Json {
@@ -70,6 +70,7 @@ impl WatchArgs {
         let state = line
             .state
             .iter()
+            .flatten()
             .map(|item| format_item(item.modify_index.unwrap_or_default(), None, item, "is"));
         let changes = line
             .changes
@@ -93,7 +94,9 @@ pub async fn history(args: HistoryArgs) -> Result<Exit, CliError> {
 }
 
 fn format_history(history: &History) -> String {
-    let line = |change: &KeyChange| format_change(change.index, Some(change.time_ms), change);
+    let line = |change: &KeyChange| {
+        format_change(change.index.unwrap_or_default(), change.time_ms, change)
+    };
     let mut lines: Vec<_> = history.changes.iter().map(line).collect();
     if lines.is_empty() {
         lines.push(match history.complete_from {

@@ -174,7 +174,6 @@ pub struct Peer {
 
 /// Heartbeats and elections.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the table of options explains the fields")]
 pub struct TimingConfig {
     pub heartbeat_interval: Duration,
     pub election_timeout_min: Duration,
@@ -185,7 +184,6 @@ pub struct TimingConfig {
 
 /// The write-ahead log and its snapshots.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the table of options explains the fields")]
 pub struct LogConfig {
     pub segment_size_bytes: u64,
     /// The cache of recent entries, a part of `memory_max_bytes`.
@@ -202,7 +200,6 @@ pub struct LogConfig {
 
 /// Limits for clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the table of options explains the fields")]
 pub struct LimitsConfig {
     pub body_max_bytes: u64,
     /// 0 until [`Config::divide_memory`] is called, unless the option is set.

@@ -106,7 +106,6 @@ impl OptionSpec {
 
 /// The values of all options, before they are checked against each other.
 #[derive(Debug, Default)]
-#[expect(missing_docs, reason = "`Config` has the same fields")]
 pub struct ConfigDraft {
     pub name: Option<NodeName>,
     pub listen: Option<SocketAddr>,

@@ -227,7 +227,6 @@ pub enum RefusalReason {
 
 /// Why a call to another node failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum PeerError {
     /// No connection. The other node has received nothing.
     #[error("cannot connect: {0}")]

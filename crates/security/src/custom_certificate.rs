@@ -22,7 +22,6 @@ pub struct CustomCertificate {
 
 /// Why the files cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum CustomCertificateError {
     #[error(
         "tls_cert has no certificate; expected a file with the line -----BEGIN CERTIFICATE-----"

@@ -72,7 +72,6 @@ pub struct Expiries {
 
 /// Why the keys cannot be used. The node keeps the keys that it has.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum KeyringError {
     #[error("cannot read {}: {source}", .path.display())]
     Read { path: PathBuf, source: io::Error },

@@ -29,7 +29,6 @@ pub struct Secret {
 
 /// Why a secret is refused.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum SecretError {
     #[error(
         "expected a secret from `bitacora secret new`: a file with the line -----BEGIN \

@@ -68,7 +68,6 @@ type IssuedCertificate = (Duration, Arc<CertifiedKey>);
 
 /// Why the keys cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum TlsError {
     #[error("cannot issue a certificate")]
     Certificate(#[from] rcgen::Error),

@@ -51,7 +51,6 @@ const WRITE_FIXED_BYTES: u64 = 32 + 16 + 1 + 4;
 
 /// Why a snapshot is refused.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum SnapshotError {
     #[error("the snapshot could not be read")]
     Read(#[source] io::Error),

@@ -39,7 +39,6 @@ pub const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why the diagnostics could not start.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum DiagnosticsError {
     #[error("log_level must be a level or a filter, found {found:?}")]
     Filter {

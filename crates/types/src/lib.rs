@@ -106,7 +106,6 @@ json_string!(TokenName, {"type": "string", "maxLength": NODE_NAME_MAX_BYTES});
 
 /// Why a value was refused. The text says what is allowed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum ValidationError {
     #[error("a key must have at least one byte")]
     KeyEmpty,

@@ -281,7 +281,6 @@ enum Line {
 
 /// Why a text is not a valid history.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum ParseError {
     #[error("line {line}: {source}")]
     Line { line: usize, source: serde_json::Error },

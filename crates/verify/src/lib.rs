@@ -25,6 +25,7 @@
 //!   finds errors of a store even if its indexes are consistently wrong.
 
 pub mod history;
+mod http;
 mod linearizability;
 mod log;
 mod order;

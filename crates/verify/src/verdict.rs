@@ -21,7 +21,6 @@ const STEPS_MAX: u64 = 2_000_000;
 
 /// The numbers of requests and responses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[expect(missing_docs, reason = "the name of each field says what it counts")]
 pub struct OperationCounts {
     pub operations: usize,
     pub clients: usize,

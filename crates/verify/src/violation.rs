@@ -7,7 +7,6 @@ use super::history::{Action, Change, Condition, Operation, Outcome, VersionedVal
 /// The rule that is broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(missing_docs, reason = "`as_str` describes the rules")]
 pub enum Rule {
     Flaw,
     Phantom,

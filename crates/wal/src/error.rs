@@ -12,7 +12,6 @@ use bitacora_types::Index;
 
 /// Why a log operation failed or was refused.
 #[derive(Debug, Clone, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum WalError {
     /// The operating system reported an error. After a failed write or sync the log stops (W3).
     #[error("cannot {operation} {path}: {source}")]
@@ -124,7 +123,6 @@ fn at_index(index: Option<Index>) -> String {
 
 /// What is wrong with a segment file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum Corruption {
     #[error("the file's header is unreadable")]
     InvalidHeader,

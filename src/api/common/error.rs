@@ -5,18 +5,13 @@ use std::time::Duration;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_admission::Exhausted;
+use bitacora_api::{Extensions, InlineError, Problem, Receipt, Shortage};
 use bitacora_peer::{PeerError, Refusal, RefusalReason};
 use bitacora_telemetry::Span;
 use bitacora_types::{NodeName, ValidationError, WriteId, whole_ms};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value as Json};
-use serde_with::skip_serializing_none;
 
 use super::fields::to_json;
 use super::names::WRITES_PREFIX;
-use super::plan::PlanJson;
-use super::receipt::ReceiptJson;
 use crate::store::{DiskSpace, ErrorCode, StoreError, UNKNOWN_OUTCOME_ADVICE, WriteOutcome};
 
 /// An explanation may quote the request, and is also logged. It is shortened to about this length.
@@ -32,78 +27,8 @@ struct Inner {
     detail: String,
     outcome: Option<WriteOutcome>,
     retry_after: Option<Duration>,
-    more: Extensions,
+    more: Box<Extensions>,
     headers: HeaderMap,
-}
-
-/// RFC 9457. For a write, `outcome` says whether it was applied.
-#[skip_serializing_none]
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct Problem {
-    r#type: String,
-    title: &'static str,
-    status: u16,
-    detail: String,
-    code: &'static str,
-    outcome: Option<WriteOutcome>,
-    retry_after_ms: Option<u64>,
-    #[serde(flatten)]
-    more: Extensions,
-}
-
-/// An error inside a successful response, for example in a line of a stream.
-#[skip_serializing_none]
-#[derive(Clone, Serialize, JsonSchema)]
-pub(crate) struct InlineError {
-    pub error: String,
-    pub outcome: Option<WriteOutcome>,
-    pub detail: String,
-    #[serde(flatten)]
-    pub more: Extensions,
-}
-
-/// The fields that only some errors have.
-#[skip_serializing_none]
-#[expect(clippy::option_option, reason = "a null field differs from a missing one")]
-#[derive(Debug, Clone, Default, Serialize, JsonSchema)]
-pub(crate) struct Extensions {
-    /// The index of the key's last change, or null if the key does not exist.
-    pub actual: Option<Option<u64>>,
-    /// The oldest index that the node still has.
-    pub first_index: Option<u64>,
-    pub receipt: Option<ReceiptJson>,
-    pub low_space: Option<Vec<Shortage>>,
-    /// The path that reports the state of the write.
-    pub write: Option<String>,
-    pub plan: Option<PlanJson>,
-    pub problems: Option<Vec<String>>,
-    pub node: Option<NodeName>,
-    pub leader: Option<Option<NodeName>>,
-    pub trace_id: Option<String>,
-    /// Those of the fields above that the leader has set.
-    #[serde(flatten)]
-    #[schemars(skip)]
-    relayed: Map<String, Json>,
-}
-
-/// The problem document of another node.
-#[derive(Deserialize)]
-struct RelayedProblem {
-    code: String,
-    detail: String,
-    outcome: Option<String>,
-    retry_after_ms: Option<u64>,
-    #[serde(flatten)]
-    more: Map<String, Json>,
-}
-
-/// A node that lacks disk space.
-#[derive(Debug, Clone, Serialize, JsonSchema)]
-pub(crate) struct Shortage {
-    node: NodeName,
-    free_bytes: u64,
-    reserve_bytes: u64,
-    missing_bytes: u64,
 }
 
 /// The HTTP status of an error code.
@@ -127,7 +52,7 @@ impl ApiError {
             detail,
             outcome: None,
             retry_after: None,
-            more: Extensions::default(),
+            more: Box::default(),
             headers: HeaderMap::new(),
         }))
     }
@@ -206,10 +131,10 @@ impl ApiError {
         let error = &self.0;
         to_json(&Problem {
             r#type: format!("urn:bitacora:error:{}", error.code.as_str()),
-            title: error.code.title(),
+            title: error.code.title().to_owned(),
             status: error.code.status(),
             detail: error.detail.clone(),
-            code: error.code.as_str(),
+            code: error.code.as_str().to_owned(),
             outcome: error.outcome,
             retry_after_ms: error.retry_after.map(whole_ms),
             more: error.more.clone(),
@@ -219,16 +144,13 @@ impl ApiError {
     /// The error in another node's problem document, without the fields that name that node. `None`
     /// if the document is not valid.
     pub(crate) fn from_problem_json(json: &[u8]) -> Option<Self> {
-        let mut problem: RelayedProblem = serde_json::from_slice(json).ok()?;
+        let problem: Problem = serde_json::from_slice(json).ok()?;
         let mut error = Self::new(ErrorCode::from_name(&problem.code)?, problem.detail);
-        if let Some(outcome) = problem.outcome {
-            error.0.outcome = Some(*WriteOutcome::ALL.iter().find(|it| it.as_str() == outcome)?);
-        }
-        for own in ["type", "title", "status", "node", "leader", "trace_id"] {
-            problem.more.remove(own);
-        }
+        error.0.outcome = problem.outcome;
         error.0.retry_after = problem.retry_after_ms.map(Duration::from_millis);
-        Some(error.with_extensions(|it| it.relayed = problem.more))
+        Some(error.with_extensions(|it| {
+            *it = Extensions { node: None, leader: None, trace_id: None, ..*problem.more }
+        }))
     }
 
     /// The response headers, without the content type.
@@ -260,7 +182,7 @@ impl ApiError {
 
 fn disk_shortage((node, disk): &(NodeName, DiskSpace)) -> Shortage {
     Shortage {
-        node: node.clone(),
+        node: node.to_string(),
         free_bytes: disk.free,
         reserve_bytes: disk.reserve,
         missing_bytes: disk.bytes_to_free(),
@@ -285,7 +207,7 @@ impl From<StoreError> for ApiError {
                 api.with_extensions(|it| it.first_index = Some(first.get()))
             }
             StoreError::AcksMissing { receipt } => {
-                let receipt = ReceiptJson::from(&**receipt);
+                let receipt = Receipt::from(&**receipt);
                 api.with_extensions(|it| it.receipt = Some(receipt)).with_outcome(error.outcome())
             }
             StoreError::DiskFull { shortage: low_space } => {

@@ -3,86 +3,36 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use bitacora_api::Item;
 use bitacora_types::{Key, KeyEntry, KeyMetadata, Value};
-use schemars::JsonSchema;
 use serde::Serialize;
-use serde_with::skip_serializing_none;
 
 /// A cursor that begins with this text continues with a key in base64.
 pub(crate) const BASE64_CURSOR: &str = "base64:";
 
-/// A key. It has exactly one of the fields.
-#[skip_serializing_none]
-#[derive(Debug, Clone, Default, Serialize, JsonSchema)]
-pub(crate) struct KeyFields {
-    key: Option<String>,
-    key_base64: Option<String>,
+/// Only a key.
+pub(crate) fn key_item(key: &[u8]) -> Item {
+    let (key, key_base64) = text_or_base64(key);
+    Item { key: key.unwrap_or_default(), key_base64, ..Item::default() }
 }
 
-impl KeyFields {
-    pub(crate) fn new(key: &[u8]) -> Self {
-        let (key, key_base64) = text_or_base64(key);
-        Self { key, key_base64 }
-    }
+pub(crate) fn with_value(item: Item, stored: Option<&Value>) -> Item {
+    let Some(stored) = stored else { return item };
+    let (value, value_base64) = text_or_base64(stored.as_bytes());
+    let content_type = Some(stored.content_type().to_owned()).filter(|it| !it.is_empty());
+    Item { value, value_base64, content_type, ..item }
 }
 
-impl From<&Key> for KeyFields {
-    fn from(key: &Key) -> Self {
-        Self::new(key.as_bytes())
-    }
-}
-
-#[skip_serializing_none]
-#[derive(Debug, Clone, Default, Serialize, JsonSchema)]
-pub(crate) struct ValueFields {
-    value: Option<String>,
-    value_base64: Option<String>,
-    content_type: Option<String>,
-}
-
-impl From<&Value> for ValueFields {
-    fn from(stored: &Value) -> Self {
-        let (value, value_base64) = text_or_base64(stored.as_bytes());
-        let content_type = Some(stored.content_type().to_owned()).filter(|it| !it.is_empty());
-        Self { value, value_base64, content_type }
-    }
-}
-
-#[skip_serializing_none]
-#[derive(Debug, Clone, Serialize, JsonSchema)]
-pub(crate) struct EntryFields {
-    #[serde(flatten)]
-    value: Option<ValueFields>,
-    create_index: u64,
-    modify_index: u64,
-    version: u64,
-    lease: Option<String>,
-}
-
-impl EntryFields {
-    pub(crate) fn new(entry: &KeyEntry, keys_only: bool) -> Self {
-        let KeyMetadata { create_index, modify_index, version, lease } = entry.metadata();
-        Self {
-            value: (!keys_only).then(|| entry.value().into()),
-            create_index: create_index.get(),
-            modify_index: modify_index.get(),
-            version,
-            lease: lease.map(|lease| lease.to_string()),
-        }
-    }
-}
-
-/// A key with its value and its metadata.
-#[derive(Debug, Clone, Serialize, JsonSchema)]
-pub(crate) struct Item {
-    #[serde(flatten)]
-    key: KeyFields,
-    #[serde(flatten)]
-    entry: EntryFields,
-}
-
+/// A key with its metadata, and its value unless `keys_only`.
 pub(crate) fn item(key: &Key, entry: &KeyEntry, keys_only: bool) -> Item {
-    Item { key: key.into(), entry: EntryFields::new(entry, keys_only) }
+    let KeyMetadata { create_index, modify_index, version, lease } = entry.metadata();
+    Item {
+        create_index: Some(create_index.get()),
+        modify_index: Some(modify_index.get()),
+        version: Some(version),
+        lease: lease.map(|lease| lease.to_string()),
+        ..with_value(key_item(key.as_bytes()), (!keys_only).then(|| entry.value()))
+    }
 }
 
 /// The fields `name` and `name_base64`.

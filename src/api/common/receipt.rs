@@ -5,16 +5,14 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use bitacora_api::{self as api, Ack, Effect, OperationResult};
 use bitacora_state::command::Outcome;
 use bitacora_state::command::txn::{TxnOpResult, TxnResult};
 use bitacora_types::NodeName;
-use schemars::JsonSchema;
-use serde::Serialize;
-use serde_with::skip_serializing_none;
 
-use super::fields::{self, Item, item, to_json};
+use super::fields::{self, item, to_json};
 use super::names::{INDEX, TERM};
-use crate::store::{Receipt, Role, VoterAck};
+use crate::store::{Receipt, VoterAck};
 
 /// Size of the buffer. A receipt of five nodes is shorter.
 const BUFFER_CAPACITY: usize = 512;
@@ -23,80 +21,13 @@ const BUFFER_CAPACITY: usize = 512;
 const HEADERS_CAPACITY: usize = 12;
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-/// The receipt of a write.
-#[skip_serializing_none]
-#[derive(Debug, Clone, Serialize, JsonSchema)]
-#[schemars(rename = "Receipt")]
-pub(crate) struct ReceiptJson {
-    index: u64,
-    term: u64,
-    acks: Vec<AckJson>,
-    quorum: usize,
-    voters: usize,
-    /// The new number, if the only operation was `add`.
-    value: Option<i64>,
-    #[serde(flatten)]
-    effect: Effect,
-    trace_id: Option<String>,
-    /// An earlier request with the same `Idempotency-Key` has made the write, at `index`.
-    duplicate: Option<bool>,
-    /// The lease that the request has granted.
-    lease: Option<String>,
-}
-
-/// What a write did.
-#[skip_serializing_none]
-#[derive(Debug, Clone, Default, Serialize, JsonSchema)]
-pub(crate) struct Effect {
-    created: Option<bool>,
-    deleted: Option<bool>,
-    succeeded: Option<bool>,
-    results: Option<Vec<OperationResult>>,
-}
-
-/// What an operation of a transaction did. The fields depend on its `op`.
-#[derive(Debug, Clone, Serialize, JsonSchema)]
-#[serde(untagged)]
-enum OperationResult {
-    Put { created: bool },
-    Add { value: i64 },
-    Delete { deleted: Option<u64> },
-    Get { item: Option<Box<Item>> },
-    List { items: Vec<Item>, next_cursor: Option<String> },
-    Grant { lease: String },
-    Txn { succeeded: bool, results: Vec<OperationResult> },
-    Compact { compacted: bool },
-    Evicted { evicted: bool },
-}
-
-/// Whether a voter has an entry on disk.
-#[skip_serializing_none]
-#[derive(Debug, Clone, Serialize, JsonSchema)]
-#[schemars(rename = "Ack")]
-pub(crate) struct AckJson {
-    pub node: NodeName,
-    pub role: Role,
-    pub state: AckState,
-    /// The time from the proposal until the entry was durable.
-    pub ms: Option<f64>,
-    /// Only in the activity of a node: the time from the proposal until the entry was sent.
-    pub sent_ms: Option<f64>,
-}
-
-#[derive(Debug, Clone, Copy, Serialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum AckState {
-    Durable,
-    Pending,
-}
-
-impl From<&Receipt> for ReceiptJson {
+impl From<&Receipt> for api::Receipt {
     fn from(receipt: &Receipt) -> Self {
-        let effect = Effect::from(&receipt.outcome);
+        let effect = effect(&receipt.outcome);
         Self {
             index: receipt.position.index.get(),
             term: receipt.position.term.get(),
-            acks: receipt.acks.iter().map(AckJson::from).collect(),
+            acks: receipt.acks.iter().map(Ack::from).collect(),
             quorum: receipt.quorum,
             voters: receipt.acks.len(),
             value: match effect.results.as_deref() {
@@ -111,41 +42,33 @@ impl From<&Receipt> for ReceiptJson {
     }
 }
 
-impl From<&Outcome> for Effect {
-    fn from(outcome: &Outcome) -> Self {
-        let none = Self::default();
-        match outcome {
-            Outcome::Put { previous } => Self { created: Some(previous.is_none()), ..none },
-            Outcome::Deleted { previous } => Self { deleted: Some(previous.is_some()), ..none },
-            Outcome::Txn(done) => Self {
-                succeeded: Some(done.succeeded),
-                results: Some(results(&done.results)),
-                ..none
-            },
-            _ => none,
-        }
+pub(crate) fn effect(outcome: &Outcome) -> Effect {
+    let none = Effect::default();
+    match outcome {
+        Outcome::Put { previous } => Effect { created: Some(previous.is_none()), ..none },
+        Outcome::Deleted { previous } => Effect { deleted: Some(previous.is_some()), ..none },
+        Outcome::Txn(done) => Effect {
+            succeeded: Some(done.succeeded),
+            results: Some(results(&done.results)),
+            ..none
+        },
+        _ => none,
     }
 }
 
-impl AckJson {
-    /// An acknowledgement without times.
-    pub(crate) fn new(name: &NodeName, is_leader: bool, is_durable: bool) -> Self {
-        Self {
-            node: name.clone(),
-            role: if is_leader { Role::Leader } else { Role::Follower },
-            state: if is_durable { AckState::Durable } else { AckState::Pending },
-            ms: None,
-            sent_ms: None,
-        }
+/// An acknowledgement without times.
+pub(crate) fn ack(name: &NodeName, is_leader: bool, is_durable: bool) -> Ack {
+    Ack {
+        node: name.to_string(),
+        role: if is_leader { "leader" } else { "follower" }.to_owned(),
+        state: if is_durable { "durable" } else { "pending" }.to_owned(),
+        ..Ack::default()
     }
 }
 
-impl From<&VoterAck> for AckJson {
-    fn from(ack: &VoterAck) -> Self {
-        Self {
-            ms: ack.latency.map(rounded_ms),
-            ..Self::new(&ack.name, ack.is_leader, ack.latency.is_some())
-        }
+impl From<&VoterAck> for Ack {
+    fn from(VoterAck { name, is_leader, latency }: &VoterAck) -> Self {
+        Self { ms: latency.map(rounded_ms), ..ack(name, *is_leader, latency.is_some()) }
     }
 }
 
@@ -171,7 +94,7 @@ pub(crate) fn json_response(body: impl Into<Body>) -> Response {
 /// Like `axum::Json`, but with a buffer that is large enough from the start.
 fn serialize_receipt(receipt: &Receipt) -> Response {
     let mut buffer = Vec::with_capacity(BUFFER_CAPACITY);
-    match serde_json::to_writer(&mut buffer, &ReceiptJson::from(receipt)) {
+    match serde_json::to_writer(&mut buffer, &api::Receipt::from(receipt)) {
         Ok(()) => ok_response(buffer, JSON),
         // Cannot happen: a receipt has only numbers and names.
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
@@ -196,7 +119,7 @@ pub(crate) fn response(receipt: &Receipt, minimal: bool) -> Response {
 /// 200 with the receipt of a request that has granted a lease.
 pub(crate) fn response_with_lease(receipt: &Receipt, lease: &str) -> Response {
     let mut response =
-        json_response(to_json(&ReceiptJson { lease: Some(lease.to_owned()), ..receipt.into() }));
+        json_response(to_json(&api::Receipt { lease: Some(lease.to_owned()), ..receipt.into() }));
     set_position_headers(response.headers_mut(), receipt);
     response
 }

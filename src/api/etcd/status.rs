@@ -138,8 +138,7 @@ impl Status {
             let code = ErrorCode::from_name(&reason)?;
             let mut cause = ApiError::new(code, metadata.get("detail")?);
             if let Some(outcome) = metadata.get("outcome") {
-                cause = cause
-                    .with_outcome(*WriteOutcome::ALL.iter().find(|it| it.as_str() == outcome)?);
+                cause = cause.with_outcome(serde_json::from_value(outcome.as_str().into()).ok()?);
             }
             Some(Self::new(status.code(), status.message, cause))
         };

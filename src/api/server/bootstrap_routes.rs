@@ -9,6 +9,7 @@ use axum::extract::{Request, State};
 use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use bitacora_api::Heartbeat;
 use bitacora_peer::Rpc;
 use bitacora_peer::inbox::Inbox;
 use bitacora_telemetry::Metrics;
@@ -21,7 +22,6 @@ use crate::api::common::auth::policy::AuthPolicy;
 use crate::api::common::error::ApiError;
 use crate::api::common::names::ETCD_PREFIX;
 use crate::api::common::readiness;
-use crate::api::http::admin::cluster::Heartbeat;
 use crate::api::http::admin::health;
 use crate::api::http::peers::{self, PeerContext};
 use crate::api::http::{legacy, web_ui};
@@ -96,21 +96,13 @@ async fn heartbeat(
 ) -> Result<axum::Json<Heartbeat>, ApiError> {
     authenticate_during_bootstrap(&state.auth, Permission::Metrics, &request)?;
     Ok(axum::Json(Heartbeat {
-        cluster_id: None,
-        node: state.node_info.name.clone(),
-        role: Role::Learner,
-        raft_id: None,
-        faults: None,
-        disk: None,
-        term: 0,
-        leader: None,
-        commit_index: None,
-        applied_index: None,
-        state_hash: None,
+        node: state.node_info.name.to_string(),
+        role: Role::Learner.as_str().to_owned(),
         pid: state.node_info.pid,
         uptime_ms: state.node_info.uptime_ms(),
-        version: env!("CARGO_PKG_VERSION"),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
         waiting_for: Some(state.progress.borrow().clone()),
+        ..Heartbeat::default()
     }))
 }
 

@@ -318,8 +318,8 @@ fn add_node_headers(app: &App, trace: Option<TraceId>, response: &mut Response) 
     headers.entry(TERM).or_insert_with(|| status.term.get().into());
     amend_error(response, |error| {
         error.with_extensions(|it| {
-            it.node = Some(app.node_info.name.clone());
-            it.leader = Some(leader.cloned());
+            it.node = Some(app.node_info.name.to_string());
+            it.leader = Some(leader.map(ToString::to_string));
             it.trace_id = trace.map(|trace| trace.to_string());
         })
     });

@@ -1,22 +1,19 @@
-//! The JSON schemas of `GET /openapi.json`. Those of responses are derived from their types. Those
-//! of requests are written here, because they have rules that the types of the parsers do not show.
+//! The JSON schemas of `GET /openapi.json`. Most are derived from their types. Those of parameters
+//! and transactions are written here, because they have rules that types do not show.
 //!
 //! In [`object`] and [`strict_object`], a name that ends with `?` is optional.
 
-use bitacora_faults::{Direction, FaultKind, PanicSite};
-use bitacora_types::{KEY_MAX_BYTES, NODE_NAME_MAX_BYTES, NODE_URL_MAX_BYTES, WRITE_ID_MAX_BYTES};
+use bitacora_api::{self as api, patterns};
+use bitacora_types::{KEY_MAX_BYTES, WRITE_ID_MAX_BYTES};
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value as Json, json};
 
-use crate::api::common::error::{InlineError, Problem};
 use crate::api::common::json_schema::{
-    array_of, boolean, nullable, object, one_of, ref_to, strict_object, string, string_enum,
-    unsigned, with_keywords,
+    array_of, boolean, one_of, ref_to, strict_object, string, string_enum, unsigned, with_keywords,
 };
 use crate::api::etcd;
-use crate::api::http::admin::{activity, cluster, doctor, faults, members, tokens};
-use crate::api::http::data::{get, history, leases, locks, log_entry, watch, write_status};
+use crate::api::http::admin::cluster;
 use crate::api::http::legacy;
 
 /// A request has one of these fields.
@@ -47,26 +44,26 @@ pub(super) fn all() -> Map<String, Json> {
     let mut generator =
         settings.with(|it| it.definitions_path = "/components/schemas".into()).into_generator();
     let (responses, etcd) = (responses(&mut generator), etcd::schemas(&mut generator));
-    let written =
-        [scalars(), keys(), txns(), leases(), tokens(), members(), faults(), responses, etcd];
+    let written = [scalars(), keys(), txns(), responses, etcd];
     let written = written.into_iter().filter_map(|part| part.as_object().cloned()).flatten();
     written.chain(generator.take_definitions(true)).collect()
 }
 
-/// Adds the types of all responses to `generator`. Returns the schemas that combine several.
+/// Adds the types of requests and responses to `generator`. Returns the schemas that combine several.
 fn responses(generator: &mut SchemaGenerator) -> Json {
-    generator.subschema_for::<(Problem, legacy::LegacySuccess, legacy::LegacyError)>();
-    generator.subschema_for::<(get::Page, history::History, leases::Leases, locks::LockQueue)>();
-    generator.subschema_for::<write_status::WriteStatus>();
-    generator.subschema_for::<(cluster::Root, cluster::Heartbeat, activity::Activities<'_>)>();
-    generator.subschema_for::<(tokens::Tokens, tokens::CreatedToken, tokens::RevokedToken)>();
-    generator.subschema_for::<(doctor::Diagnosis, faults::FaultList, tokens::RenewedToken)>();
-    let error = generator.subschema_for::<InlineError>();
+    generator.subschema_for::<(api::NewLease, api::NewToken, api::Renewal, api::Rotation)>();
+    generator.subschema_for::<(api::NewFault, api::Replacement, api::TransferRequest)>();
+    generator.subschema_for::<(api::Problem, legacy::LegacySuccess, legacy::LegacyError)>();
+    generator.subschema_for::<(api::Page, api::History, api::Leases, api::LockQueue)>();
+    generator.subschema_for::<(cluster::Root, api::Heartbeat, api::Activities, api::WriteStatus)>();
+    generator.subschema_for::<(api::Tokens, api::CreatedToken, api::RevokedToken)>();
+    generator.subschema_for::<(api::Diagnosis, api::FaultList, api::RenewedToken)>();
+    let error = generator.subschema_for::<api::InlineError>();
     json!({
-        "LogLine": {"oneOf": [generator.subschema_for::<log_entry::LogEntryJson>(), error]},
-        "Changes": {"oneOf": [generator.subschema_for::<watch::WatchLine>(), error]},
+        "LogLine": {"oneOf": [generator.subschema_for::<api::LogEntry>(), error]},
+        "Changes": {"anyOf": [generator.subschema_for::<api::WatchEvent>(), error]},
         "PlanOrTransfer": {"anyOf": [
-            ref_to("Plan"), generator.subschema_for::<members::Transfer>(),
+            ref_to("Plan"), generator.subschema_for::<api::Transfer>(),
         ]},
     })
 }
@@ -75,9 +72,6 @@ fn responses(generator: &mut SchemaGenerator) -> Json {
 fn scalars() -> Json {
     // At most a minute, in each of the units.
     let timeout = "^([1-9][0-9]{0,3}|[1-5][0-9]{4}|60000)ms$|^([1-9]|[1-5][0-9]|60)s$|^1m$";
-    let base64 =
-        "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$";
-    let url = "^http://([A-Za-z0-9._-]+|\\[[0-9A-Fa-f:.]+\\])(:[1-9][0-9]{0,4})?/?$";
     json!({
         "Text": string(),
         "Unsigned": unsigned(),
@@ -90,33 +84,27 @@ fn scalars() -> Json {
         "Document": {"type": "object"},
         "Bytes": {"type": "string", "format": "binary"},
         "Stored": {"description": "The stored bytes, with their content type."},
-        "Base64": {"type": "string", "pattern": base64},
+        "Base64": {"type": "string", "pattern": patterns::BASE64},
         "Number": {"type": "string", "pattern": "^-?[0-9]{1,18}$"},
         "Any": {"const": "*"},
         "ETag": {"type": "string", "pattern": "^(\\*|\"[0-9]{1,19}\")$"},
         "Add": {"const": "add"},
-        "LeaseId": {
-            "type": "string", "maxLength": 16,
-            "pattern": "^(0*[1-9a-fA-F][0-9a-fA-F]{0,14}|[1-7][0-9a-fA-F]{15})$",
-        },
+        "LeaseId": {"type": "string", "maxLength": 16, "pattern": patterns::LEASE_ID},
         "WriteId": {
             "type": "string", "maxLength": WRITE_ID_MAX_BYTES,
             "pattern": "^\\.*[A-Za-z0-9_~:-][A-Za-z0-9_~.:-]*$",
         },
         "Acks": {"anyOf": [string_enum(&["quorum", "all"]), {"type": "integer", "minimum": 1}]},
         "Consistency": string_enum(&["linearizable", "stale"]),
-        "Duration": {"type": "string", "pattern": "^[0-9]{1,11}(ms|s|m|h|d)$"},
+        "Duration": {"type": "string", "pattern": patterns::DURATION},
         "At": {"anyOf": [
             unsigned(), ref_to("Duration"), {"type": "string", "format": "date-time"},
         ]},
         "Timeout": {"type": "string", "pattern": timeout},
         "Key": {"type": "string", "minLength": 1, "maxLength": KEY_MAX_BYTES},
-        "KeyBase64": {"type": "string", "minLength": 4, "pattern": base64},
+        "KeyBase64": {"type": "string", "minLength": 4, "pattern": patterns::BASE64},
         "ContentType": {"type": "string", "pattern": "^[ -~]{0,255}$"},
-        "Name": {
-            "type": "string", "pattern": format!("^[A-Za-z0-9._-]{{1,{NODE_NAME_MAX_BYTES}}}$"),
-        },
-        "Url": {"type": "string", "pattern": url, "maxLength": NODE_URL_MAX_BYTES},
+        "Name": {"type": "string", "pattern": patterns::NAME},
     })
 }
 
@@ -210,58 +198,5 @@ fn txns() -> Json {
             {"allOf": [update(key), one_of(KEY)]},
             strict_object(json!({"op": {"const": "txn"}, "txn": ref_to("Txn")})),
         ]},
-    })
-}
-
-fn leases() -> Json {
-    json!({
-        "NewLease": with_keywords(
-            strict_object(json!({"ttl": ref_to("Duration"), "lease?": ref_to("LeaseId")})),
-            json!({"examples": [{"ttl": "10s"}]}),
-        ),
-    })
-}
-
-fn tokens() -> Json {
-    let prefix = json!({"anyOf": [string(), object(json!({"base64": ref_to("Base64")}))]});
-    json!({
-        "Prefix": with_keywords(prefix, json!({
-            "description": "A key prefix; an empty string means all keys.",
-        })),
-        "NewToken": with_keywords(strict_object(json!({
-            "name": ref_to("Name"), "read?": array_of(ref_to("Prefix")),
-            "write?": array_of(ref_to("Prefix")),
-            "metrics?": boolean(), "admin?": boolean(), "ttl?": ref_to("Duration"),
-        })), json!({"examples": [{"name": "ci", "write": ["app/"], "read": ["shared/"]}]})),
-        "Renewal": strict_object(json!({"ttl?": ref_to("Duration")})),
-        "Rotation": strict_object(json!({
-            "ttl?": ref_to("Duration"), "grace?": ref_to("Duration"),
-        })),
-    })
-}
-
-fn members() -> Json {
-    json!({
-        "Replacement": strict_object(json!({"with": ref_to("Name")})),
-        "TransferRequest": strict_object(json!({"to?": nullable(ref_to("Name"))})),
-    })
-}
-
-fn faults() -> Json {
-    let kinds: Vec<_> = FaultKind::ALL.iter().map(|one| one.as_str()).collect();
-    let sites: Vec<_> = PanicSite::ALL.iter().map(|one| one.as_str()).collect();
-    let directions: Vec<_> = Direction::ALL.iter().map(|one| one.as_str()).collect();
-    let duration = |default, limits| {
-        with_keywords(ref_to("Duration"), json!({"default": default, "description": limits}))
-    };
-    let percent = json!({"type": "integer", "minimum": 1, "maximum": 100, "default": 30});
-    json!({
-        "NewFault": strict_object(json!({
-            "kind": string_enum(&kinds), "for?": duration("10s", "`100ms` to `10m`"),
-            "delay?": duration("200ms", "`1ms` to `10s`"), "percent?": percent,
-            "peer?": ref_to("Name"),
-            "in?": with_keywords(string_enum(&sites), json!({"default": "request"})),
-            "direction?": with_keywords(string_enum(&directions), json!({"default": "both"})),
-        })),
     })
 }

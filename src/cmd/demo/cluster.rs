@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use bitacora_api::{Heartbeat, Problem};
 use bitacora_cli::curl::curl_command;
 use bitacora_cli::error::CliError;
 use bitacora_cli::output;
-use bitacora_client::responses::{Heartbeat, Problem};
 use bitacora_client::{Client, Error, Request, Response};
 use tokio::time::Instant;
 

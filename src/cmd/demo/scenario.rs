@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use bitacora_api::{Heartbeat, Outcome, Receipt};
 use bitacora_cli::error::CliError;
 use bitacora_cli::fault;
 use bitacora_cli::output;
-use bitacora_client::responses::{Heartbeat, Outcome, Receipt};
 use bitacora_client::{Method, Request, RequestKind};
 use serde_json::json;
 use tokio::time::Instant;
@@ -168,7 +168,7 @@ async fn kill_leader(cluster: &mut DemoCluster) -> Result<(), CliError> {
     cluster.start_step("The leader is killed").await;
     let killed = wait_for_leader(cluster).await?;
     let (name, pid) = (&killed.node, killed.pid);
-    print_command(&format!("kill -9 {}    # this request does the same:", output::or_dash(pid)));
+    print_command(&format!("kill -9 {pid}    # this request does the same:"));
     cluster.send_and_print(name, &fault::inject_request(json!({"kind": "crash"}))).await?;
     let since = Instant::now();
     let (next, elapsed) = wait_for_new_leader(cluster, &killed, since).await?;
@@ -255,7 +255,7 @@ fn followers(cluster: &DemoCluster, lead: &str) -> Result<(String, String), CliE
 fn durable_nodes(receipt: &Receipt) -> Result<String, CliError> {
     let durable_nodes = receipt.acks.iter().filter(|ack| ack.state == "durable");
     let names: Vec<&str> = durable_nodes.map(|ack| ack.node.as_str()).collect();
-    if (names.len() as u64) < receipt.quorum {
+    if names.len() < receipt.quorum {
         let expected = format!("{} nodes with the write on disk", receipt.quorum);
         return Err(expectation_failed(&expected, &names.join(", ")));
     }

@@ -10,12 +10,12 @@ pub mod supervisor;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bitacora_api::Heartbeat;
 use bitacora_cli::curl::shell_quote;
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
 use bitacora_cli::output;
 use bitacora_client::Client;
-use bitacora_client::responses::Heartbeat;
 use bitacora_config::legacy_env;
 use bitacora_os::clock::{Clock, SystemClock};
 use tokio::time::MissedTickBehavior;
@@ -156,7 +156,7 @@ async fn check_ports_free(plan: &ClusterPlan) -> Result<(), CliError> {
         let port = node.listen.port();
         let owner = match client.heartbeat(&node.url, RESPONSE_TIMEOUT).await {
             Ok(heartbeat) => {
-                let pid = output::or_dash(heartbeat.pid);
+                let pid = heartbeat.pid;
                 format!(
                     "the bitacora node {} (pid {pid}) uses it; is `up` running already?",
                     heartbeat.node
@@ -190,7 +190,7 @@ fn hints(plan: &ClusterPlan, leader: Option<&Heartbeat>) -> String {
     let other = urls.last().copied().unwrap_or_default();
     let (running, all, dir) = (urls.join("  "), plan.addresses(), plan.dir.display());
     let kill = match leader {
-        Some(Heartbeat { node, pid: Some(pid), .. }) => {
+        Some(Heartbeat { node, pid, .. }) => {
             let then = " (`up` restarts it after 3 s)";
             format!("\n  kill -9 {pid}\n      {node} leads: kill it and watch this terminal{then}")
         }
@@ -227,7 +227,7 @@ mod tests {
     #[test]
     fn the_hints_have_this_clusters_urls_and_the_leaders_process() {
         let dir = tempfile::tempdir().unwrap();
-        let leader = Heartbeat { node: "node2".into(), pid: Some(4711), ..Heartbeat::default() };
+        let leader = Heartbeat { node: "node2".into(), pid: 4711, ..Heartbeat::default() };
         let text = hints(&plan(&dir, 3), Some(&leader));
         assert!(text.contains("curl -X POST http://127.0.0.1:6000/write -d '{\"greeting\""));
         assert!(text.contains("curl http://127.0.0.1:6002/v1/kv/greeting"));

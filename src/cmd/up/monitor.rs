@@ -3,8 +3,8 @@
 //! [`ClusterView::observe`] adds one round of heartbeats to what is known, and [`describe_changes`]
 //! compares two views. Neither does any I/O. `up` polls every node five times a second.
 
+use bitacora_api::{Fault, Heartbeat};
 use bitacora_cli::fault;
-use bitacora_client::responses::{Fault, Heartbeat};
 
 /// After this many rounds without a response, a node that still listens counts as missing. One slow
 /// response on a busy machine is not worth a line.
@@ -21,7 +21,7 @@ const NO_QUORUM_ROUNDS: u32 = 25;
 const NO_LEADER_MESSAGE: &str = "no leader: the cluster refuses writes until it has elected one";
 
 /// The result of polling one node in one round.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum ProbeResult {
     /// Its heartbeat.
     Responded(Box<Heartbeat>),
@@ -34,7 +34,7 @@ pub enum ProbeResult {
 }
 
 /// Whether a node is up.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 enum Liveness {
     Starting,
     Up,
@@ -42,7 +42,7 @@ enum Liveness {
 }
 
 /// What is known about one node.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 struct NodeView {
     name: String,
     liveness: Liveness,
@@ -111,7 +111,7 @@ impl NodeView {
 }
 
 /// What is known about all nodes.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct ClusterView {
     nodes: Vec<NodeView>,
     /// The newest known leader, as it was when it began to lead.
@@ -262,7 +262,8 @@ fn node_event(before: &NodeView, after: &NodeView) -> Option<String> {
             })
         }
         (Liveness::Up, Liveness::Down) if !after.has_exited => {
-            let pid = after.last.pid.map_or_else(|| "PID".to_owned(), |pid| pid.to_string());
+            let pid =
+                if after.last.pid > 0 { after.last.pid.to_string() } else { "PID".to_owned() };
             Some(format!(
                 "does not respond, but its process is running. If this lasts, run `kill -9 {pid}`: \
                  its data is safe on the disk"
@@ -278,7 +279,10 @@ fn node_event(before: &NodeView, after: &NodeView) -> Option<String> {
 }
 
 fn pid(heartbeat: &Heartbeat) -> String {
-    heartbeat.pid.map_or_else(String::new, |pid| format!(" (pid {pid})"))
+    match heartbeat.pid {
+        0 => String::new(),
+        pid => format!(" (pid {pid})"),
+    }
 }
 
 /// Faults that began or ended, as the node reports them. While a node does not respond, its faults

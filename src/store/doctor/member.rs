@@ -71,7 +71,7 @@ pub(super) fn findings(input: &DiagnosisInput<'_>, member_report: &MemberReport)
         (Err(reason), None) => vec![no_report(input, member_report, reason)],
     };
     for finding in &mut found {
-        finding.node = Some(member_report.member.name.clone());
+        finding.node = Some(member_report.member.name.to_string());
     }
     found
 }

@@ -1,26 +1,9 @@
 //! Findings about options that should be the same on every node. `docs/configuration.md` says which
 //! options may differ.
 
-use std::collections::BTreeMap;
-
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use bitacora_api::Options;
 
 use super::{DiagnosisInput, Finding, Severity};
-
-/// The options of a node that other nodes depend on.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Options {
-    /// The largest body that it accepts from a client.
-    pub body_max_bytes: u64,
-    /// How often it sends heartbeats when it leads.
-    pub heartbeat_interval_ms: u64,
-    /// The shortest time without a heartbeat after which it starts an election.
-    pub election_timeout_min_ms: u64,
-    /// The options of which only the leader's value applies, with their values.
-    #[serde(default)]
-    pub leader_options: BTreeMap<String, String>,
-}
 
 /// The reported options of each node, with its name.
 fn reported_options<'a>(

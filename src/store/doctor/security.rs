@@ -1,44 +1,12 @@
 //! Finds nodes that accept unauthenticated clients, nodes that do not have the same cluster secret,
 //! files that cannot be reloaded, and tokens and certificates that expire soon.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use bitacora_api::{ExpiringToken, Security};
 
 use super::{DiagnosisInput, Finding, MemberReport, Report, Severity};
 
 /// A certificate is reported this long before it expires, as by `BitacoraCertificateExpires`.
 const CERTIFICATE_WARNING_MS: u64 = 14 * 24 * 3_600_000;
-
-/// The access control settings of a node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct Security {
-    /// The option `insecure`; empty: every client must authenticate, or only this
-    /// machine can reach the node.
-    pub insecure: String,
-    /// The public names of the keys in the file of the cluster secret. The first one is the key
-    /// that the node presents; it trusts all. Empty: it has no secret.
-    pub keys: Vec<String>,
-    /// The key that the node presented before the last swap, if it has run since then.
-    pub retired_key: Option<String>,
-    /// The first of the tokens that expire soon, the most urgent first.
-    pub expiring_tokens: Vec<ExpiringToken>,
-    /// When the first certificate of the chain in `tls_cert` expires.
-    pub tls_cert_expires_unix_ms: Option<u64>,
-    /// When the next authority in `client_ca` expires; the last one if all have expired.
-    pub client_ca_expires_unix_ms: Option<u64>,
-    /// Why files with keys or certificates cannot be reloaded.
-    pub reload_errors: Vec<String>,
-}
-
-/// A token that expires soon.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ExpiringToken {
-    /// Its name.
-    pub name: String,
-    /// The time that it has left.
-    pub remaining_ms: u64,
-}
 
 /// The reported settings of each node, with its name.
 fn reported_security<'a>(
@@ -276,7 +244,7 @@ mod tests {
         let members: Vec<_> = reported_security.into_iter().zip(1..).map(member).collect();
         let found =
             find(&DiagnosisInput { cluster: "c", members: &members, accepts_writes: true })?;
-        Some((found.code, format!("{}. {}", found.message, found.action)))
+        Some((found.code.leak(), format!("{}. {}", found.message, found.action)))
     }
 
     #[test]

@@ -58,7 +58,6 @@ pub struct Summary {
 
 /// Quantiles of the latency, in milliseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize)]
-#[expect(missing_docs, reason = "the names are standard")]
 pub struct Latencies {
     pub p50: f64,
     pub p90: f64,

@@ -4,15 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bitacora_client::responses::{self, Item, PAGE_MAX, Page};
+use bitacora_api::{LogEntry, PAGE_MAX, Page};
 use bitacora_client::tools::key_path;
 use bitacora_client::{Client, Error, Method, Request};
-use bitacora_types::Key;
-use bitacora_verify::{
-    Action, Change, Condition, Entry, NodeLog, Outcome, Scan, ScannedKey as Kept,
-};
-use serde::Deserialize;
-use serde_json::Value as Json;
+use bitacora_verify::{Action, Change, Condition, Entry, NodeLog, Outcome, Scan};
 use tokio::time::Instant;
 
 use super::nodes::Node;
@@ -122,7 +117,7 @@ async fn scan(run: &VerifyRun<'_>, node: &Node) -> Result<Option<Scan>, CliError
                 .query("cursor", cursor);
             let page: Page = node_client.send(&request).await?.json()?;
             indexes.push(page.index.unwrap_or(0));
-            scan.items.extend(page.items.into_iter().filter_map(parse_item));
+            scan.items.extend(page.items.into_iter().map(Into::into));
             cursor = page.next_cursor;
             if cursor.is_none() {
                 break;
@@ -135,17 +130,6 @@ async fn scan(run: &VerifyRun<'_>, node: &Node) -> Result<Option<Scan>, CliError
         }
     }
     Ok(None)
-}
-
-fn parse_item(item: Json) -> Option<Kept> {
-    let item: Item = serde_json::from_value(item).ok()?;
-    Some(Kept {
-        key: item.key,
-        value: item.value.or(item.value_base64)?,
-        modify_index: item.modify_index?,
-        create_index: item.create_index,
-        version: item.version,
-    })
 }
 
 /// The log of a node from one index to another. Begins later if the node has trimmed its log.
@@ -170,8 +154,10 @@ async fn read_log(
         let before = entries.len();
         for line in response.lines() {
             let bad = |reason| Error::InvalidResponse { url: response.url.clone(), reason };
-            let mut entry = entry(line, prefix).map_err(bad)?;
-            if is_denied(line, &mut revoked).map_err(bad)? {
+            let line = serde_json::from_slice(line).map_err(|error| bad(error.to_string()))?;
+            let is_denied = is_denied(&line, &mut revoked);
+            let mut entry = entry(line, prefix);
+            if is_denied {
                 entry.change = None;
             }
             from = entry.index.saturating_add(1);
@@ -186,56 +172,30 @@ async fn read_log(
 
 /// The first entry that a node still has, if it refused a request for an older one.
 fn first_retained_index(error: &Error) -> Option<u64> {
-    let Error::Refused { problem, body, .. } = error else { return None };
-    let body: Json = serde_json::from_str(body).ok()?;
-    body.get("first_index")?.as_u64().filter(|_| problem.code == "log_trimmed")
+    let Error::Refused { problem, .. } = error else { return None };
+    problem.more.first_index.filter(|_| problem.code == "log_trimmed")
 }
 
 /// Converts an entry for the verdict. Entries of other clients keep only their index and term.
-fn entry(line: &[u8], prefix: &str) -> Result<Entry, String> {
-    let error = |error: serde_json::Error| error.to_string();
-    let entry: responses::Entry = serde_json::from_slice(line).map_err(error)?;
-    let own = entry.key.clone().filter(|key| key.starts_with(prefix));
-    let change = match (entry.kind.as_str(), own) {
-        ("put", Some(key)) => {
-            let value = entry.value.or(entry.value_base64).unwrap_or_default();
-            Some(Change::Put { key, value, condition: condition(line)? })
-        }
-        ("delete", Some(key)) => Some(Change::Delete { key, condition: condition(line)? }),
-        _ => None,
-    };
-    Ok(Entry { index: entry.index, term: entry.term, change })
+fn entry(line: LogEntry, prefix: &str) -> Entry {
+    let is_own = line.item.key.starts_with(prefix);
+    let entry = Entry::from(line);
+    Entry { change: entry.change.filter(|_| is_own), ..entry }
 }
 
-#[derive(Deserialize)]
-struct TokenFields {
-    token_id: Option<String>,
-    end: Option<String>,
-}
-
-/// Whether the entry had no effect because its token was already revoked or expired. Records the
-/// token that this entry removes, if any.
-fn is_denied(line: &[u8], revoked: &mut BTreeSet<String>) -> Result<bool, String> {
-    let TokenFields { token_id, end } = serde_json::from_slice(line).map_err(|e| e.to_string())?;
-    let is_denied = token_id.is_some_and(|id| revoked.contains(&id));
-    revoked.extend(end.filter(|_| !is_denied));
-    Ok(is_denied)
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Preconditions {
-    if_match: Option<Json>,
-    if_none_match: Option<String>,
-}
-
-fn condition(line: &[u8]) -> Result<Condition, String> {
-    let guards: Preconditions = serde_json::from_slice(line).map_err(|error| error.to_string())?;
-    Ok(match (guards.if_match, guards.if_none_match) {
-        (Some(index), _) => index.as_u64().map_or(Condition::Present, Condition::ModifiedAt),
-        (None, Some(_)) => Condition::Absent,
-        (None, None) => Condition::None,
-    })
+/// Whether the entry had no effect because its token was already revoked or expired. `revoked` has
+/// the names of revoked tokens, and the ids of expired ones.
+fn is_denied(entry: &LogEntry, revoked: &mut BTreeSet<String>) -> bool {
+    if entry.token.iter().chain(&entry.token_id).any(|it| revoked.contains(it)) {
+        return true;
+    }
+    match entry.action.as_deref() {
+        Some("revoke") => revoked.extend(entry.name.clone()),
+        Some("expire") => revoked.extend(entry.id.clone()),
+        Some("create") => revoked.retain(|name| Some(name) != entry.name.as_ref()),
+        _ => {}
+    }
+    false
 }
 
 /// Deletes the keys of the run. An error is only printed: the verdict is valid anyway.
@@ -258,8 +218,7 @@ async fn try_remove_keys(run: &VerifyRun<'_>) -> Result<(), CliError> {
             return Ok(());
         }
         for item in page.items {
-            let key = item.get("key").and_then(Json::as_str).and_then(|key| key.parse().ok());
-            if let Some(path) = key.and_then(|key: Key| key_path(key.as_bytes())) {
+            if let Some(path) = key_path(item.key) {
                 client.send(&Request::new(Method::DELETE, path)).await?;
             }
         }
@@ -308,7 +267,7 @@ mod tests {
 
     #[test]
     fn foreign_entries_keep_only_index_and_term() {
-        let read = |line: &str| entry(line.as_bytes(), "run/").unwrap();
+        let read = |line: &str| entry(serde_json::from_str(line).unwrap(), "run/");
         let put = read(
             r#"{"index":7,"term":2,"time_ms":1,"node":"n","kind":"put","key":"run/k","value":"v",
                 "if_match":5}"#,
@@ -328,12 +287,15 @@ mod tests {
     #[test]
     fn entries_after_token_revocation_are_denied() {
         let mut revoked = BTreeSet::new();
-        let mut is_denied = |line: &str| is_denied(line.as_bytes(), &mut revoked).unwrap();
+        let mut is_denied =
+            |line: &str| is_denied(&serde_json::from_str(line).unwrap(), &mut revoked);
         let put = r#"{"index":7,"kind":"put","key":"k","value":"v","token":"ci","token_id":"07"}"#;
-        let end = r#"{"index":8,"kind":"token","end":"07","reason":"revoked","token_id":"00"}"#;
+        let end = r#"{"index":8,"kind":"token","action":"revoke","name":"ci","token_id":"00"}"#;
         assert!(!is_denied(put) && !is_denied(end) && is_denied(put));
         // A revoked token cannot revoke another one.
-        assert!(is_denied(r#"{"index":9,"kind":"token","end":"00","token_id":"07"}"#));
+        assert!(is_denied(
+            r#"{"index":9,"kind":"token","action":"expire","id":"00","token":"ci"}"#
+        ));
         assert!(!is_denied(r#"{"index":10,"kind":"put","key":"k","value":"v","token_id":"00"}"#));
         assert!(!is_denied(r#"{"index":11,"kind":"put","key":"k","value":"v"}"#));
     }

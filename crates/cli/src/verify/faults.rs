@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bitacora_client::responses::Heartbeat;
+use bitacora_api::Heartbeat;
 use bitacora_client::{Method, Request};
 use serde_json::json;
 use tokio::time::Instant;
@@ -150,11 +150,11 @@ mod tests {
 
     #[test]
     fn fault_counts_only_if_observed() {
-        let alive = Heartbeat { pid: Some(1), faults: Some(Vec::new()), ..Heartbeat::default() };
+        let alive = Heartbeat { pid: 1, faults: Some(Vec::new()), ..Heartbeat::default() };
         assert!(is_fault_visible(FaultKind::Pause, &alive, None));
         assert!(!is_fault_visible(FaultKind::Pause, &alive, Some(&alive)));
         assert!(!is_fault_visible(FaultKind::Crash, &alive, Some(&alive)));
-        let again = Heartbeat { pid: Some(2), ..alive.clone() };
+        let again = Heartbeat { pid: 2, ..alive.clone() };
         assert!(is_fault_visible(FaultKind::Crash, &alive, Some(&again)));
         assert!(!is_fault_visible(FaultKind::Disconnect, &alive, Some(&alive)));
         assert!(!is_fault_visible(FaultKind::Disconnect, &alive, None));

@@ -3,12 +3,10 @@
 //! A response that docs/api.md does not define proves nothing: the outcome of a write is then
 //! unknown.
 
-use bitacora_client::responses::{self, Problem, Receipt};
 use bitacora_client::tools::{RawResponse, key_path};
 use bitacora_client::{Method, Request, TransportError};
 use bitacora_types::Key;
-use bitacora_verify::{Action, Change, Condition, Consistency, Outcome, VersionedValue};
-use serde_json::Value as Json;
+use bitacora_verify::{Action, Change, Condition, Consistency, Outcome};
 
 /// The request for an action on one key. `None` if there is no request for it.
 pub(super) fn build_request(action: &Action) -> Option<Request> {
@@ -30,12 +28,8 @@ pub(super) fn build_request(action: &Action) -> Option<Request> {
 }
 
 fn with_condition(base: Request, condition: Condition) -> Request {
-    match condition {
-        Condition::None => base,
-        Condition::Absent => base.header("If-None-Match", Some("*")),
-        Condition::Present => base.header("If-Match", Some("*")),
-        Condition::ModifiedAt(index) => base.header("If-Match", Some(format!("\"{index}\""))),
-    }
+    let Some((name, value)) = condition.header() else { return base };
+    base.header(name, Some(value))
 }
 
 /// The outcome that a response proves. An error if a successful response lacks what the verdict
@@ -50,58 +44,13 @@ pub(super) fn classify_response(
         Err(no_reply) if !no_reply.sent => return Ok(Outcome::NotApplied),
         Err(_) => return Ok(Outcome::Unknown),
     };
-    match action {
-        Action::Get { .. } => read_outcome(reply),
-        Action::Change(_) if (200..300).contains(&reply.status) => {
-            let receipt: Receipt =
-                serde_json::from_slice(&reply.body).map_err(|error| error.to_string())?;
-            let Receipt { index, term, created, deleted, .. } = receipt;
-            let existed = deleted.or(created.map(|created| !created));
-            Ok(Outcome::Changed { index, term, existed })
-        }
-        Action::Change(_) => Ok(refused_outcome(reply)),
-    }
-}
-
-fn read_outcome(reply: &RawResponse) -> Result<Outcome, String> {
-    let number =
-        |name: &str| reply.header(name).and_then(|text| text.trim_matches('"').parse().ok());
-    let missing = |name: &str| format!("a read with status {} has no {name}", reply.status);
-    let index = || number("bitacora-index").ok_or_else(|| missing("Bitacora-Index"));
-    match reply.status {
-        200 => {
-            let modify_index = number("etag").ok_or_else(|| missing("ETag"))?;
-            let value = String::from_utf8_lossy(&reply.body).into_owned();
-            Ok(Outcome::Read {
-                index: index()?,
-                found: Some(VersionedValue { value, modify_index }),
-            })
-        }
-        404 if problem(reply).code == "key_not_found" => {
-            Ok(Outcome::Read { index: index()?, found: None })
-        }
-        _ => Ok(Outcome::Unknown),
-    }
-}
-
-fn problem(reply: &RawResponse) -> Problem {
-    serde_json::from_slice(&reply.body).unwrap_or_default()
-}
-
-fn refused_outcome(reply: &RawResponse) -> Outcome {
-    let problem = problem(reply);
-    let body: Json = serde_json::from_slice(&reply.body).unwrap_or_default();
-    if let (Some(actual), "precondition_failed") = (body.get("actual"), problem.code.as_str()) {
-        return Outcome::PreconditionFailed { actual: actual.as_u64() };
-    }
-    match problem.outcome {
-        Some(responses::Outcome::NotApplied) => Outcome::NotApplied,
-        _ => Outcome::Unknown,
-    }
+    Outcome::from_response(action, reply.status, |name| reply.header(name), &reply.body)
+        .ok_or_else(|| "a successful response lacks its index or ETag".to_owned())
 }
 
 #[cfg(test)]
 mod tests {
+    use bitacora_verify::VersionedValue;
     use reqwest::header::{HeaderName, HeaderValue};
 
     use super::*;

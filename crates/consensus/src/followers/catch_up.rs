@@ -2,30 +2,8 @@
 
 use std::time::Duration;
 
+use bitacora_api::{CatchUp, CatchUpPhase};
 use bitacora_types::whole_ms;
-use schemars::JsonSchema;
-use serde::Serialize;
-
-/// What a member is receiving. The log follows a snapshot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum CatchUpPhase {
-    /// A snapshot, which it also has to decode.
-    Snapshot,
-    /// Entries.
-    Log,
-}
-
-/// The progress of a member that is behind.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct CatchUp {
-    /// What it is receiving.
-    pub phase: CatchUpPhase,
-    /// How much of this phase is done.
-    pub percent: u64,
-    /// The estimated time until the end of this phase; null if the member does not gain ground.
-    pub remaining_ms: Option<u64>,
-}
 
 /// When a phase began, and how much work was left then.
 #[derive(Debug, Default)]

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bitacora_types::{Index, NodeName, RaftId};
 
-use super::catch_up::CatchUp;
 use super::disk::SpaceLevel;
+use bitacora_api::CatchUp;
 
 /// A voter that lacks more entries than this cannot acknowledge a new one soon.
 pub const VOTER_LAG_MAX_ENTRIES: u64 = 10_000;

@@ -8,14 +8,13 @@ mod disk;
 pub(crate) mod links;
 mod member_status;
 mod progress;
-mod snapshot_progress;
 mod vote_history;
 
-pub use self::catch_up::{CatchUp, CatchUpPhase};
 pub use self::disk::{DiskSpace, SpaceLevel};
 pub(crate) use self::member_status::PROMOTION_LAG_MAX;
 pub use self::member_status::{ClusterHealth, Liveness, MemberStatus, VOTER_LAG_MAX_ENTRIES};
 pub use self::progress::LogSync;
 pub(crate) use self::progress::{ProgressTracker, SnapshotTransferGuard};
-pub use self::snapshot_progress::SnapshotProgress;
 pub use self::vote_history::VoteRecord;
+pub use bitacora_api::SnapshotProgress;
+pub use bitacora_api::{CatchUp, CatchUpPhase};

@@ -17,17 +17,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use bitacora_api::{CatchUp, CatchUpPhase};
 use bitacora_os::{LockGuard, lock};
 use bitacora_state::command::Format;
 use bitacora_types::{Index, Position, RaftId, Term};
 use tokio::sync::watch;
 
 use super::append_history::AppendHistory;
-use super::catch_up::{CatchUp, CatchUpEstimator, CatchUpPhase};
+use super::catch_up::CatchUpEstimator;
 use super::disk::DiskSpace;
 use super::links::Links;
-use super::snapshot_progress::SnapshotProgress;
 use super::vote_history::VoteHistory;
+use bitacora_api::SnapshotProgress;
 
 /// Acknowledgements kept for each member: some seconds of full load.
 const ACKS_MAX: usize = 8192;

@@ -59,7 +59,6 @@ pub struct EventTotals {
 
 /// Something that has happened on this node.
 #[derive(Debug, Clone, Copy)]
-#[expect(missing_docs, reason = "the texts explain the events")]
 pub enum Event<'a> {
     WriteReceived(&'a Command),
     /// `code` is the error code of the response.

@@ -49,7 +49,6 @@ const KIND_EXPIRE_TOKEN: u8 = 16;
 
 /// Why bytes cannot be decoded as a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum DecodeError {
     #[error("the proposal ends inside its {what}: expected {expected} more bytes, found {found}")]
     Truncated { what: &'static str, expected: usize, found: usize },

@@ -1,31 +1,28 @@
 //! `GET /v1/node/activity` and `GET /v1/cluster/activity`: what the nodes have just done. The web
 //! UI draws it.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::Method;
 use axum::response::Response;
+use bitacora_api::{
+    self as api, Activities, Activity, MemberActivity, RecentSync, RecentVote, RecentWrite,
+};
 use bitacora_tasks::OnError;
-use bitacora_types::NodeName;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use schemars::JsonSchema;
-use serde::Serialize;
-use serde_json::value::{RawValue, to_raw_value};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::cluster::{self, Cluster, MemberRole};
+use super::cluster::{self, member_role};
 use super::doctor::{self, MEMBER_TIMEOUT};
 use crate::api::App;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::to_json;
 use crate::api::common::forward;
-use crate::api::common::receipt::{self, AckJson, rounded_ms};
+use crate::api::common::receipt::{self, rounded_ms};
 use crate::api::http::web_ui;
-use crate::store::doctor::Report;
 use crate::store::{Ack, LogSync, Member, StoreError, VoteRecord, VoterAck, WriteTimeline};
 
 /// The path at which each member reports its activity.
@@ -34,45 +31,6 @@ pub(crate) const NODE_ACTIVITY_PATH: &str = "/v1/node/activity";
 const CACHE_TTL: Duration = Duration::from_millis(250);
 /// How long a client waits for the cached response.
 const CACHE_LOCK_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// What a node has done recently. `now_ms` and `at_ms` are on the node's monotonic clock.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct Activity {
-    now_ms: f64,
-    report: Report,
-    view: Cluster,
-    heartbeats: u64,
-    writes: Vec<RecentWrite>,
-    syncs: Vec<RecentSync>,
-    votes: Vec<RecentVote>,
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct RecentWrite {
-    index: u64,
-    term: u64,
-    at_ms: f64,
-    acks: Vec<AckJson>,
-    quorum: usize,
-    committed_ms: f64,
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct RecentSync {
-    first_index: u64,
-    last_index: u64,
-    ms: f64,
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct RecentVote {
-    term: u64,
-    pre_vote: bool,
-    voter: NodeName,
-    at_ms: f64,
-    granted: Option<bool>,
-    ms: Option<f64>,
-}
 
 /// `GET /v1/node/activity`.
 pub(crate) async fn node_activity(State(app): State<App>) -> Response {
@@ -94,9 +52,9 @@ fn local_activity(app: &App) -> Activity {
 
 fn recent_write(WriteTimeline { position, phases, acks, quorum }: &WriteTimeline) -> RecentWrite {
     let after = |at: Duration| rounded_ms(at.saturating_sub(phases.proposed_at));
-    let ack = |(ack, sent): &(Ack, Option<Duration>)| AckJson {
+    let ack = |(ack, sent): &(Ack, Option<Duration>)| api::Ack {
         sent_ms: sent.map(rounded_ms),
-        ..AckJson::from(&VoterAck::from(ack.clone()))
+        ..api::Ack::from(&VoterAck::from(ack.clone()))
     };
     RecentWrite {
         index: position.index.get(),
@@ -116,30 +74,11 @@ fn recent_vote(record: &VoteRecord) -> RecentVote {
     RecentVote {
         term: record.term.get(),
         pre_vote: record.is_pre_vote,
-        voter: record.voter.clone(),
+        voter: record.voter.to_string(),
         at_ms: rounded_ms(record.requested_at),
         granted: record.response.map(|(is_granted, _)| is_granted),
         ms: record.response.map(|(_, elapsed)| rounded_ms(elapsed)),
     }
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct Activities<'a> {
-    served_by: &'a str,
-    /// Where the web UI may send its requests if this node fails.
-    origins: Vec<String>,
-    nodes: Vec<MemberActivity<'a>>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct MemberActivity<'a> {
-    name: &'a str,
-    raft_id: u64,
-    url: String,
-    role: MemberRole,
-    #[schemars(with = "Option<Activity>")]
-    activity: Option<Box<RawValue>>,
-    error: Option<String>,
 }
 
 /// `GET /v1/cluster/activity`: this node queries all members. It needs no leader.
@@ -158,7 +97,7 @@ pub(crate) async fn cluster_activity(State(app): State<App>) -> Result<Response,
         let members = app.store.status().members;
         let nodes = join_all(members.iter().map(|member| member_activity(&app, member))).await;
         let text = Bytes::from(serde_json::to_vec(&Activities {
-            served_by: app.node_info.name.as_str(),
+            served_by: app.node_info.name.to_string(),
             origins: web_ui::member_origins(&app).iter().map(ToString::to_string).collect(),
             nodes,
         })?);
@@ -169,24 +108,24 @@ pub(crate) async fn cluster_activity(State(app): State<App>) -> Result<Response,
     Ok(receipt::json_response(receiver.await.map_err(|_| StoreError::ShuttingDown)?))
 }
 
-async fn member_activity<'a>(app: &App, member: &'a Arc<Member>) -> MemberActivity<'a> {
+async fn member_activity(app: &App, member: &Member) -> MemberActivity {
     let (activity, error) = match fetch_activity(app, member).await {
         Ok(activity) => (Some(activity), None),
         Err(error) => (None, Some(error)),
     };
     MemberActivity {
-        name: member.name.as_str(),
+        name: member.name.to_string(),
         raft_id: member.node.get(),
         url: app.auth.client_url(&member.client_url),
-        role: MemberRole::from_member(member),
+        role: member_role(member),
         activity,
         error,
     }
 }
 
-async fn fetch_activity(app: &App, member: &Member) -> Result<Box<RawValue>, String> {
+async fn fetch_activity(app: &App, member: &Member) -> Result<Activity, String> {
     if member.node == app.store.identity().node {
-        return to_raw_value(&local_activity(app)).map_err(|error| error.to_string());
+        return Ok(local_activity(app));
     }
     let request = (Method::GET, NODE_ACTIVITY_PATH, Bytes::new());
     let response = forward::send_to_member(app, member, request, MEMBER_TIMEOUT).await;

@@ -5,20 +5,18 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
-use bitacora_types::{Index, NodeName, whole_ms};
+use bitacora_api::{Cluster, ClusterMember, DiskStatus, Heartbeat};
+use bitacora_types::{Index, whole_ms};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value as Json};
 use tokio::time::Instant;
 
-use super::faults::Fault;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward;
 use crate::api::common::params::{self, Param, Params};
 use crate::api::{App, FaultInjector};
-use crate::store::{
-    CatchUp, ClusterHealth, Member, MemberStatus, Role, SnapshotProgress, SpaceLevel, Status,
-};
+use crate::store::{ClusterHealth, Member, MemberStatus, Role, SpaceLevel, Status};
 
 /// Default time that a follower waits for the leader's view before it responds with its own.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -38,92 +36,13 @@ pub(crate) struct Root {
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct RootNode {
     version: &'static str,
-    node: NodeName,
+    node: String,
     role: Role,
-    leader: Option<NodeName>,
+    leader: Option<String>,
 }
 
-/// The status of one node.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct Heartbeat {
-    pub cluster_id: Option<String>,
-    pub node: NodeName,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub raft_id: Option<u64>,
-    pub role: Role,
-    pub term: u64,
-    pub leader: Option<NodeName>,
-    pub commit_index: Option<u64>,
-    pub applied_index: Option<u64>,
-    pub state_hash: Option<String>,
-    pub pid: u32,
-    pub uptime_ms: u64,
-    pub faults: Option<Vec<Fault>>,
-    pub version: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub disk: Option<DiskStatus>,
-    /// Only while the node belongs to no cluster.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub waiting_for: Option<String>,
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct DiskStatus {
-    free_bytes: u64,
-    reserve_bytes: u64,
-    low_space: bool,
-}
-
-/// The members, as the leader or the responding node sees them.
-#[derive(Serialize, JsonSchema)]
-#[expect(clippy::struct_field_names, reason = "the names in JSON")]
-pub(crate) struct Cluster {
-    cluster_id: String,
-    leader: Option<NodeName>,
-    term: u64,
-    served_by: NodeName,
-    view: View,
-    writable: Option<bool>,
-    /// How many more voters can fail before writes stop.
-    fault_tolerance: Option<usize>,
-    members: Vec<ClusterMember>,
-}
-
-#[derive(Debug, Clone, Copy, Serialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum View {
-    Leader,
-    Own,
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct ClusterMember {
-    name: NodeName,
-    raft_id: u64,
-    url: String,
-    peer_url: String,
-    role: MemberRole,
-    reachable: Option<bool>,
-    healthy: Option<bool>,
-    match_index: Option<u64>,
-    lag_entries: Option<u64>,
-    catch_up: Option<CatchUp>,
-    last_ack_ms: Option<u64>,
-    snapshot: Option<SnapshotProgress>,
-    faults: Option<Vec<Fault>>,
-}
-
-#[derive(Debug, Clone, Copy, Serialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum MemberRole {
-    Voter,
-    Learner,
-}
-
-impl MemberRole {
-    pub(super) fn from_member(member: &Member) -> Self {
-        if member.is_voter { Self::Voter } else { Self::Learner }
-    }
+pub(super) fn member_role(member: &Member) -> String {
+    if member.is_voter { "voter" } else { "learner" }.to_owned()
 }
 
 /// What a new user tries first. The last one lists all routes.
@@ -146,7 +65,7 @@ pub(crate) fn root(app: Option<&App>) -> axum::Json<Root> {
         let status = app.store.status();
         RootNode {
             version: env!("CARGO_PKG_VERSION"),
-            node: app.node_info.name.clone(),
+            node: app.node_info.name.to_string(),
             role: status.role,
             leader: leader(app, &status),
         }
@@ -155,8 +74,8 @@ pub(crate) fn root(app: Option<&App>) -> axum::Json<Root> {
     axum::Json(Root { name: "bitacora", node, links: Map::from_iter(ROOT_LINKS.map(link)) })
 }
 
-fn leader(app: &App, status: &Status) -> Option<NodeName> {
-    app.store.current_leader(status).map(|leader| leader.name.clone())
+fn leader(app: &App, status: &Status) -> Option<String> {
+    app.store.current_leader(status).map(|leader| leader.name.to_string())
 }
 
 /// `GET /heartbeat`: the status of this node.
@@ -166,9 +85,9 @@ pub(crate) async fn heartbeat(State(app): State<App>) -> axum::Json<Heartbeat> {
     let disk = app.store.disk_space();
     axum::Json(Heartbeat {
         cluster_id: Some(app.store.identity().cluster.to_string()),
-        node: app.node_info.name.clone(),
+        node: app.node_info.name.to_string(),
         raft_id: Some(app.store.identity().node.get()),
-        role: status.role,
+        role: status.role.as_str().to_owned(),
         term: status.term.get(),
         leader: leader(&app, &status),
         commit_index: status.committed.map(Index::get),
@@ -177,7 +96,7 @@ pub(crate) async fn heartbeat(State(app): State<App>) -> axum::Json<Heartbeat> {
         pid: app.node_info.pid,
         uptime_ms: app.node_info.uptime_ms(),
         faults: app.fault_injector.as_ref().map(FaultInjector::active_faults),
-        version: env!("CARGO_PKG_VERSION"),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
         disk: Some(DiskStatus {
             free_bytes: disk.free,
             reserve_bytes: disk.reserve,
@@ -216,8 +135,8 @@ pub(super) fn local_view(app: &App) -> Cluster {
         cluster_id: app.store.identity().cluster.to_string(),
         leader: leader(app, &status),
         term: status.term.get(),
-        served_by: app.node_info.name.clone(),
-        view: if is_confirmed { View::Leader } else { View::Own },
+        served_by: app.node_info.name.to_string(),
+        view: if is_confirmed { "leader" } else { "own" }.to_owned(),
         writable: health
             .as_ref()
             .map(ClusterHealth::accepts_writes)
@@ -231,11 +150,11 @@ fn member(app: &App, member: &Member, status: Option<&MemberStatus>) -> ClusterM
     // A node knows only its own faults. Other members show theirs in `GET /heartbeat`.
     let injector = app.fault_injector.as_ref().filter(|_| member.name == app.node_info.name);
     ClusterMember {
-        name: member.name.clone(),
+        name: member.name.to_string(),
         raft_id: member.node.get(),
         url: app.auth.client_url(&member.client_url),
         peer_url: member.url.to_string(),
-        role: MemberRole::from_member(member),
+        role: member_role(member),
         reachable: status.map(MemberStatus::is_alive),
         healthy: status.map(MemberStatus::is_healthy),
         match_index: status.and_then(|status| status.matched).map(Index::get),

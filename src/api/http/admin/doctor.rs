@@ -8,26 +8,23 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::{HeaderMap, Method, request::Parts};
 use axum::response::{IntoResponse, Response};
+use bitacora_api::{DiagnosedMember, Diagnosis, ExpiringToken, Options, Report, Security};
 use bitacora_peer::{HttpRequest, HttpResponse};
 use bitacora_security::keyring::{Expiries, Keyring};
-use bitacora_types::{Index, NodeName, NodeUrl, RaftId, whole_ms};
+use bitacora_types::{Index, NodeUrl, RaftId, whole_ms};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use schemars::JsonSchema;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value as Json;
 use tokio::time::Instant;
 
-use super::cluster::MemberRole;
+use super::cluster::member_role;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward;
 use crate::api::common::params::{self, Param, Params};
 use crate::api::{App, FaultInjector};
-use crate::store::doctor::{
-    self, ExpiringToken, Finding, MemberReport, Options, Report, Security, Severity,
-};
-use crate::store::{CatchUp, Member, MemberStatus, SpaceLevel, StateView, Token};
+use crate::store::doctor::{self, MemberReport};
+use crate::store::{Member, MemberStatus, SpaceLevel, StateView, Token};
 
 /// Maximum time for the report of one member.
 pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -46,37 +43,6 @@ const SHORTAGE_WINDOW: Duration = Duration::from_mins(1);
 const ACK_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How often the leader checks for these acknowledgements.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// The findings about the cluster, and the report of each member.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct Diagnosis {
-    status: Severity,
-    served_by: NodeName,
-    cluster_id: String,
-    leader: Option<NodeName>,
-    term: u64,
-    writable: bool,
-    fault_tolerance: Option<usize>,
-    findings: Vec<Finding>,
-    nodes: Vec<DiagnosedMember>,
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct DiagnosedMember {
-    name: NodeName,
-    url: String,
-    role: MemberRole,
-    reachable: bool,
-    replicating: Option<bool>,
-    lag_entries: Option<u64>,
-    catch_up: Option<CatchUp>,
-    last_ack_ms: Option<f64>,
-    round_trip_ms: f64,
-    clock_ahead_ms: Option<i64>,
-    report: Option<Report>,
-    /// Why there is no report.
-    error: Option<String>,
-}
 
 fn ms(duration: Duration) -> f64 {
     // Three decimals of a millisecond.
@@ -207,9 +173,9 @@ async fn diagnose_cluster(app: &App, remaining: Duration) -> Diagnosis {
     };
     Diagnosis {
         status: found.status,
-        served_by: app.node_info.name.clone(),
+        served_by: app.node_info.name.to_string(),
         cluster_id: cluster.clone(),
-        leader: leader.map(|leader| leader.name.clone()),
+        leader: leader.map(|leader| leader.name.to_string()),
         term: status.term.get(),
         writable: found.accepts_writes,
         fault_tolerance: found.fault_tolerance,
@@ -319,9 +285,9 @@ fn diagnosed_member(app: &App, member_report: &MemberReport, cluster: &str) -> D
         .and_then(MemberStatus::known_lag_entries);
     let url = &member.client_url;
     DiagnosedMember {
-        name: member.name.clone(),
+        name: member.name.to_string(),
         url: if app.auth.requires_auth() { url.with_tls() } else { url.to_string() },
-        role: MemberRole::from_member(member),
+        role: member_role(member),
         reachable: is_present,
         replicating: seen.map(MemberStatus::is_alive),
         lag_entries: lag,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use bitacora_api::{Fault, FaultList, NewFault};
 use bitacora_faults::{
     ActiveFault, Direction, Effect, FaultKind, Faults, Link, MessageDirection, PanicSite,
     Peer as FaultPeer, PeerRef,
@@ -18,12 +19,8 @@ use bitacora_peer::fault_injection::LinkFaults;
 use bitacora_tasks::{OnError, StopToken};
 use bitacora_telemetry::FaultMetrics;
 use bitacora_telemetry::metrics::{Label as _, TimedFault};
-use bitacora_types::{NodeName, parse_duration, whole_ms};
+use bitacora_types::{parse_duration, whole_ms};
 use bytes::Bytes;
-use schemars::JsonSchema;
-use serde::Serialize;
-use serde_json::{Map, Value as Json};
-use serde_with::skip_serializing_none;
 use tokio::time::Instant;
 
 use crate::api::common::body;
@@ -56,8 +53,6 @@ const RESPONSE_GRACE: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the sender of a lost request gets no response. The sender gives up earlier.
 const DROPPED_REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
-/// The allowed fields of a request.
-const FIELDS: [&str; 7] = ["kind", "for", "delay", "percent", "peer", "direction", "in"];
 
 impl FaultInjector {
     /// Creates an injector for these faults.
@@ -87,30 +82,6 @@ impl FaultInjector {
             self.metrics.active.set(*kind, u64::from(is_on));
         }
     }
-}
-
-/// An injected fault.
-#[skip_serializing_none]
-#[expect(clippy::option_option, reason = "a null field differs from a missing one")]
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct Fault {
-    kind: FaultKind,
-    /// For a network fault. Null means all peers.
-    peer: Option<Option<NodeName>>,
-    direction: Option<Direction>,
-    delay_ms: Option<u64>,
-    percent: Option<u8>,
-    r#in: Option<PanicSite>,
-    remaining_ms: Option<u64>,
-}
-
-#[skip_serializing_none]
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct FaultList {
-    node: NodeName,
-    injected: Option<Fault>,
-    healed: Option<Vec<Fault>>,
-    active: Vec<Fault>,
 }
 
 fn injector(app: &App) -> Result<&FaultInjector, ApiError> {
@@ -155,7 +126,7 @@ pub(crate) async fn list(State(app): State<App>, request: Request) -> Result<Res
     if let Served::Forwarded(response) = route(&app, request).await? {
         return Ok(response);
     }
-    let (name, active) = (app.node_info.name.clone(), injector.active_faults());
+    let (name, active) = (app.node_info.name.to_string(), injector.active_faults());
     Ok(axum::Json(FaultList { node: name, injected: None, healed: None, active }).into_response())
 }
 
@@ -167,7 +138,7 @@ pub(crate) async fn heal(State(app): State<App>, request: Request) -> Result<Res
     }
     let healed: Vec<_> = injector.faults.clear().iter().map(to_fault_json).collect();
     tracing::warn!(event = "faults_ended", healed = %to_json(&healed), "injected faults have ended");
-    let name = app.node_info.name.clone();
+    let name = app.node_info.name.to_string();
     Ok(axum::Json(FaultList {
         node: name,
         injected: None,
@@ -185,15 +156,15 @@ pub(crate) async fn inject(State(app): State<App>, request: Request) -> Result<R
         Served::Forwarded(response) => return Ok(response),
     };
     let body = body::parse_json_object(&body, r#"{"kind":"disconnect","for":"10s"}"#)?;
-    let members = app.store.status().members;
-    let (effect, fault_duration) =
-        FaultParser { body, members: &members, me: &app.node_info.name }.parse()?;
+    let mut peers = app.store.status().members.to_vec();
+    peers.retain(|member| member.name != app.node_info.name);
+    let (effect, fault_duration) = parse_fault(&body, &peers)?;
     let injected =
         to_fault_json(&ActiveFault { effect: effect.clone(), remaining: fault_duration });
     tracing::warn!(event = "fault_begins", fault = %to_json(&injected), "injecting a fault");
     injector.metrics.start.set_unix_ms(injector.clock.wall_unix_ms());
     start_fault(&app, injector, effect, fault_duration);
-    let (name, active) = (app.node_info.name.clone(), injector.active_faults());
+    let (name, active) = (app.node_info.name.to_string(), injector.active_faults());
     Ok(axum::Json(FaultList { node: name, injected: Some(injected), healed: None, active })
         .into_response())
 }
@@ -257,132 +228,103 @@ pub(crate) async fn serve_with_link_faults<F: Future<Output = Response>>(
 
 fn to_fault_json(ActiveFault { effect, remaining }: &ActiveFault) -> Fault {
     Fault {
-        kind: effect.kind(),
-        peer: effect.link().map(|link| link.peer.as_ref().map(|peer| peer.name.clone())),
-        direction: effect.link().map(|link| link.direction),
+        kind: effect.kind().as_str().to_owned(),
+        peer: effect.link().and_then(|link| Some(link.peer.as_ref()?.name.to_string())),
+        direction: effect.link().map(|link| link.direction.as_str().to_owned()),
         delay_ms: effect.delay().map(whole_ms),
         percent: effect.drop_percent(),
-        r#in: effect.panic_site(),
+        r#in: effect.panic_site().map(|site| site.as_str().to_owned()),
         remaining_ms: (effect.kind() != FaultKind::Crash).then(|| whole_ms(*remaining)),
     }
 }
 
-/// Parses the body of a request and reports all its problems at once.
-pub(crate) struct FaultParser<'a> {
-    pub(crate) body: Map<String, Json>,
-    pub(crate) members: &'a [Arc<Member>],
-    pub(crate) me: &'a NodeName,
+/// The fault of a request, and its duration. `peers` are the other members.
+pub(crate) fn parse_fault(
+    request: &NewFault,
+    peers: &[Arc<Member>],
+) -> Result<(Effect, Duration), ApiError> {
+    let kind = *one_of("kind", &request.kind, FaultKind::ALL, |it| it.as_str())?;
+    let peer = request.peer.as_ref().map(|name| one_of("peer", name, peers, |it| it.name.as_str()));
+    let peer = peer.transpose()?.map(|it| FaultPeer {
+        name: it.name.clone(),
+        node: it.node,
+        url: it.url.clone(),
+    });
+    let direction = request.direction.as_deref().unwrap_or("both");
+    let link = Link {
+        peer,
+        direction: *one_of("direction", direction, Direction::ALL, |it| it.as_str())?,
+    };
+    let site = request.r#in.as_deref().unwrap_or("request");
+    let delay = duration("delay", request.delay.as_deref(), &DELAY_RANGE)?.unwrap_or(DELAY_DEFAULT);
+    let percent @ 1..=100 = request.percent.unwrap_or(PERCENT_DEFAULT) else {
+        return Err(bad_fault("percent", "expected a whole number from 1 to 100"));
+    };
+    let effect = match kind {
+        FaultKind::Disconnect => Effect::Disconnect(link),
+        FaultKind::Pause => Effect::Pause,
+        FaultKind::SlowDisk => Effect::SlowDisk(delay),
+        FaultKind::SlowPeer => Effect::SlowPeer(link, delay),
+        FaultKind::Drop => Effect::Drop(link, percent),
+        FaultKind::Crash => Effect::Crash,
+        FaultKind::Panic => Effect::Panic(*one_of("in", site, PanicSite::ALL, |it| it.as_str())?),
+    };
+    refuse_unused_fields(request, &effect)?;
+    Ok((
+        effect,
+        duration("for", request.r#for.as_deref(), &DURATION_RANGE)?.unwrap_or(DURATION_DEFAULT),
+    ))
 }
 
-impl FaultParser<'_> {
-    /// The fault and its duration.
-    pub(crate) fn parse(&self) -> Result<(Effect, Duration), ApiError> {
-        let mut problems = Vec::new();
-        let mut report = |problem| problems.push(problem);
-        let kind = self.parse_field("kind", &mut report, |kind| {
-            one_of(kind, FaultKind::ALL, |it| it.as_str())
-        });
-        let fault_duration = self.parse_field("for", &mut report, |fault_duration| {
-            duration(fault_duration, &DURATION_RANGE)
-        });
-        let delay = self.parse_field("delay", &mut report, |delay| duration(delay, &DELAY_RANGE));
-        let percent = self.parse_field("percent", &mut report, percent);
-        let peer = self.parse_field("peer", &mut report, |peer| self.peer(peer));
-        let direction = self.parse_field("direction", &mut report, |way| {
-            one_of(way, Direction::ALL, |it| it.as_str())
-        });
-        let site = self
-            .parse_field("in", &mut report, |site| one_of(site, PanicSite::ALL, |it| it.as_str()));
-        for name in self.body.keys() {
-            let is_used = |kind: FaultKind| members(kind).contains(&name.as_str());
-            if !FIELDS.contains(&name.as_str()) {
-                report(format!("{name}: unknown field; allowed are {}", FIELDS.join(", ")));
-            } else if let Some(kind) = kind.filter(|kind| !is_used(*kind)) {
-                report(format!("{name}: not possible for {}", kind.as_str()));
-            }
+fn refuse_unused_fields(request: &NewFault, effect: &Effect) -> Result<(), ApiError> {
+    for (field, is_unused) in [
+        ("delay", request.delay.is_some() && effect.delay().is_none()),
+        ("percent", request.percent.is_some() && effect.drop_percent().is_none()),
+        ("peer", request.peer.is_some() && effect.link().is_none()),
+        ("direction", request.direction.is_some() && effect.link().is_none()),
+        ("in", request.r#in.is_some() && effect.panic_site().is_none()),
+    ] {
+        if is_unused {
+            return Err(bad_fault(field, &format!("not possible for {}", request.kind)));
         }
-        let Some(kind) = kind.filter(|_| problems.is_empty()) else {
-            let error = ApiError::new(ErrorCode::BadFault, problems.join("; "));
-            return Err(error.with_extensions(|it| it.problems = Some(problems)));
-        };
-        let link = Link { peer, direction: direction.unwrap_or(Direction::Both) };
-        let delay = delay.unwrap_or(DELAY_DEFAULT);
-        let effect = match kind {
-            FaultKind::Disconnect => Effect::Disconnect(link),
-            FaultKind::Pause => Effect::Pause,
-            FaultKind::SlowDisk => Effect::SlowDisk(delay),
-            FaultKind::SlowPeer => Effect::SlowPeer(link, delay),
-            FaultKind::Drop => Effect::Drop(link, percent.unwrap_or(PERCENT_DEFAULT)),
-            FaultKind::Crash => Effect::Crash,
-            FaultKind::Panic => Effect::Panic(site.unwrap_or(PanicSite::Request)),
-        };
-        Ok((effect, fault_duration.unwrap_or(DURATION_DEFAULT)))
     }
-
-    /// Parses a field of the request. Only `kind` is required.
-    fn parse_field<T>(
-        &self,
-        name: &str,
-        problem: &mut impl FnMut(String),
-        parse: impl FnOnce(&Json) -> Result<T, String>,
-    ) -> Option<T> {
-        let found = self.body.get(name).unwrap_or_default();
-        if found.is_null() && name != "kind" {
-            return None;
-        }
-        parse(found).map_err(|why| problem(format!("{name}: {why}"))).ok()
-    }
-
-    fn peer(&self, found: &Json) -> Result<FaultPeer, String> {
-        let others = self.members.iter().filter(|member| member.name != *self.me);
-        let Some(member) = others.clone().find(|member| *found == *member.name.as_str()) else {
-            let names: Vec<_> = others.map(|member| member.name.as_str()).collect();
-            let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-            return Err(format!("expected another member ({names}), found {found}"));
-        };
-        let Member { node, name, url, .. } = (**member).clone();
-        Ok(FaultPeer { name, node, url })
-    }
+    Ok(())
 }
 
-/// The fields of a request that are possible for a kind of fault.
-const fn members(kind: FaultKind) -> &'static [&'static str] {
-    match kind {
-        FaultKind::Disconnect => &["kind", "for", "peer", "direction"],
-        FaultKind::SlowPeer => &["kind", "for", "delay", "peer", "direction"],
-        FaultKind::Drop => &["kind", "for", "percent", "peer", "direction"],
-        FaultKind::SlowDisk => &["kind", "for", "delay"],
-        FaultKind::Panic => &["kind", "for", "in"],
-        FaultKind::Pause | FaultKind::Crash => &["kind", "for"],
-    }
+fn bad_fault(field: &str, reason: &str) -> ApiError {
+    ApiError::new(ErrorCode::BadFault, format!("{field}: {reason}"))
 }
 
-fn one_of<T: Copy>(found: &Json, all: &[T], name: fn(&T) -> &'static str) -> Result<T, String> {
-    let names = || all.iter().map(name).collect::<Vec<_>>().join(", ");
-    let value = all.iter().copied().find(|value| *found == *name(value));
-    value.ok_or_else(|| format!("expected one of {}; found {found}", names()))
+fn one_of<'a, T>(
+    field: &str,
+    found: &str,
+    all: &'a [T],
+    name: fn(&T) -> &str,
+) -> Result<&'a T, ApiError> {
+    let names: Vec<_> = all.iter().map(name).collect();
+    let unknown = || bad_fault(field, &format!("expected one of {names:?}, found {found:?}"));
+    all.iter().find(|value| name(value) == found).ok_or_else(unknown)
 }
 
-fn duration(found: &Json, limits: &RangeInclusive<Duration>) -> Result<Duration, String> {
-    let text = found.as_str().ok_or_else(|| format!("expected a string, found {found}"))?;
-    let duration = parse_duration(text).map_err(|error| error.to_string())?;
-    if !limits.contains(&duration) {
-        let (min, max) = (limits.start().as_millis(), limits.end().as_secs());
-        return Err(format!("expected {min}ms to {max}s, found {text:?}"));
-    }
-    Ok(duration)
-}
-
-fn percent(found: &Json) -> Result<u8, String> {
-    let number = found.as_u64().and_then(|number| u8::try_from(number).ok());
-    let number = number.filter(|number| (1..=100).contains(number));
-    number.ok_or_else(|| format!("expected a whole number from 1 to 100, found {found}"))
+fn duration(
+    field: &str,
+    found: Option<&str>,
+    limits: &RangeInclusive<Duration>,
+) -> Result<Option<Duration>, ApiError> {
+    let Some(found) = found else { return Ok(None) };
+    let invalid = || {
+        bad_fault(
+            field,
+            &format!("expected {:?} to {:?}, found {found:?}", limits.start(), limits.end()),
+        )
+    };
+    parse_duration(found).ok().filter(|it| limits.contains(it)).map(Some).ok_or_else(invalid)
 }
 
 #[cfg(test)]
 mod tests {
     use bitacora_types::{NodeUrl, RaftId};
-    use serde_json::json;
+    use serde_json::{Value as Json, json};
 
     use super::*;
 
@@ -398,9 +340,7 @@ mod tests {
     }
 
     fn read(body: Json) -> Result<(Effect, Duration), ApiError> {
-        let Json::Object(body) = body else { panic!("an object") };
-        let members = [member(1), member(2), member(3)];
-        FaultParser { body, members: &members, me: &members[0].name }.parse()
+        parse_fault(&serde_json::from_value(body).unwrap(), &[member(2), member(3)])
     }
 
     fn problems(body: Json) -> String {
@@ -439,28 +379,26 @@ mod tests {
     }
 
     #[test]
-    fn all_problems_are_reported_together() {
-        let detail = problems(json!({ "kind": "dorp", "for": "11m", "delay": 5, "percent": 101,
-            "peer": "node1", "direction": "up", "until": "noon" }));
-        for part in [
-            "until: unknown",
-            "found \"dorp\"",
-            "for: expected 100ms to 600s",
-            "delay: ",
-            "percent: ",
-            "(node2, node3), found \"node1\"",
-            "direction: ",
+    fn an_error_names_the_field() {
+        for (field, wrong) in [
+            ("kind", json!("dorp")),
+            ("for", json!("11m")),
+            ("for", json!("99ms")),
+            ("delay", json!("5")),
+            ("percent", json!(101)),
+            ("peer", json!("node1")),
+            ("direction", json!("up")),
         ] {
-            assert!(detail.contains(part), "{part} in {detail}");
+            let mut body = json!({"kind": "drop"});
+            body[field] = wrong;
+            assert!(problems(body).starts_with(&format!("{field}: expected")), "{field}");
         }
-        assert!(problems(json!({})).starts_with("kind: expected one of disconnect, pause"));
-        assert!(problems(json!({ "kind": "pause", "for": "99ms" })).contains("100ms to 600s"));
     }
 
     #[test]
     fn fields_unused_by_the_kind_are_refused() {
         let detail = problems(json!({ "kind": "pause", "delay": "1s", "peer": "node2" }));
-        assert_eq!(detail, "delay: not possible for pause; peer: not possible for pause");
+        assert_eq!(detail, "delay: not possible for pause");
         assert!(
             problems(json!({ "kind": "slow-disk", "percent": 5 }))
                 .contains("percent: not possible")

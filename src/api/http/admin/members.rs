@@ -5,10 +5,9 @@ use std::time::Duration;
 use axum::extract::{Path, Request, State};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
+use bitacora_api::{Plan, Replacement, Transfer, TransferRequest};
 use bitacora_types::{Index, NodeName};
 use bytes::Bytes;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::api::App;
@@ -18,7 +17,7 @@ use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::membership::{self, ChangeMode};
 use crate::api::common::params::{self, Param, ParamKind, Params};
-use crate::api::common::plan::{self, PlanJson};
+use crate::api::common::plan;
 use crate::store::{ChangePlan, ErrorCode, MembershipChange, StoreError};
 
 /// Default `timeout=` of a change.
@@ -43,17 +42,6 @@ struct ChangeParams {
     deadline: Instant,
 }
 
-/// A completed transfer of leadership.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct Transfer {
-    change: String,
-    dry_run: bool,
-    done: bool,
-    from: NodeName,
-    leader: NodeName,
-    term: u64,
-}
-
 /// `DELETE /v1/cluster/members/{name}`.
 pub(crate) async fn remove(
     (State(app), Path(name), request): MemberPath,
@@ -70,27 +58,15 @@ pub(crate) async fn promote(
     change(&app, request, build).await
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ReplaceRequest {
-    with: String,
-}
-
 /// `POST /v1/cluster/members/{name}/replace` with `{"with":"node4"}`.
 pub(crate) async fn replace(
     (State(app), Path(name), request): MemberPath,
 ) -> Result<Response, ApiError> {
     let build = |body: &Bytes| {
-        let ReplaceRequest { with } = body::parse_json_object(body, r#"{"with":"node4"}"#)?;
+        let Replacement { with } = body::parse_json_object(body, r#"{"with":"node4"}"#)?;
         Ok(MembershipChange::Replace { old: name.parse()?, new: with.parse()? })
     };
     change(&app, request, build).await
-}
-
-#[derive(Deserialize, Default)]
-#[serde(deny_unknown_fields)]
-struct TransferRequest {
-    to: Option<String>,
 }
 
 /// `POST /v1/cluster/transfer`, with `{"to":"node2"}` or without a body.
@@ -147,8 +123,8 @@ fn transfer_response(from: &NodeName, to: &NodeName, term: u64) -> axum::Json<Tr
         change,
         dry_run: false,
         done: true,
-        from: from.clone(),
-        leader: to.clone(),
+        from: from.to_string(),
+        leader: to.to_string(),
         term,
     })
 }
@@ -205,6 +181,6 @@ fn plan_response(
     plan: &ChangePlan,
     options: ChangeParams,
     done: Option<Index>,
-) -> axum::Json<PlanJson> {
+) -> axum::Json<Plan> {
     axum::Json(plan::to_json(plan, options.is_dry_run, options.is_forced, done))
 }

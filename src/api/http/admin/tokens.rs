@@ -7,15 +7,16 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bitacora_api::{
+    self as api, CreatedToken, Renewal, RenewedToken, RevokedToken, Rotation, TokenPrefix, Tokens,
+};
 use bitacora_security::token::TokenText;
 use bitacora_state::command::{Command, NewToken, Outcome, TokenChange, TokenOutcome};
-use bitacora_types::{Prefix, PrincipalName, Rights, TokenId, TokenName, parse_duration, whole_ms};
+use bitacora_types::{Prefix, Rights, TokenId, TokenName, parse_duration, whole_ms};
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
-use schemars::JsonSchema;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use serde_with::skip_serializing_none;
 use tokio::time::Instant;
 
 use crate::api::App;
@@ -36,103 +37,23 @@ const GRACE_DEFAULT: Duration = Duration::from_hours(24);
 /// Path prefix of the tokens.
 const TOKENS_PREFIX: &str = "/v1/tokens/";
 
-/// What an administrator sends.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct CreateTokenRequest {
-    name: String,
-    #[serde(default)]
-    read: Vec<TokenPrefix>,
-    #[serde(default)]
-    write: Vec<TokenPrefix>,
-    #[serde(default)]
-    metrics: bool,
-    #[serde(default)]
-    admin: bool,
-    ttl: Option<String>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RenewRequest {
-    ttl: Option<String>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RotateRequest {
-    ttl: Option<String>,
-    grace: Option<String>,
-}
-
-/// A key prefix: text if it is UTF-8, otherwise base64.
-#[derive(Deserialize, Serialize, JsonSchema)]
-#[serde(untagged)]
-enum TokenPrefix {
-    Text(String),
-    Bytes { base64: String },
-}
-
-impl TokenPrefix {
-    fn into_prefix(self) -> Result<Prefix, ApiError> {
-        match self {
-            Self::Text(text) => Ok(text.into_bytes().into()),
-            Self::Bytes { base64 } => STANDARD.decode(&base64).map(Prefix::from).map_err(|why| {
+fn parse_prefix(prefix: TokenPrefix) -> Result<Prefix, ApiError> {
+    match prefix {
+        TokenPrefix::Text(text) => Ok(text.into_bytes().into()),
+        TokenPrefix::Bytes { base64 } => {
+            STANDARD.decode(&base64).map(Prefix::from).map_err(|why| {
                 let detail = format!("the prefix {base64:?} is not valid base64: {why}");
                 ApiError::new(ErrorCode::BadJson, detail)
-            }),
-        }
-    }
-
-    fn from_prefix(prefix: &Prefix) -> Self {
-        match std::str::from_utf8(prefix) {
-            Ok(text) => Self::Text(text.to_owned()),
-            Err(_) => Self::Bytes { base64: STANDARD.encode(prefix) },
+            })
         }
     }
 }
 
-/// A token and its rights, without its secret.
-#[skip_serializing_none]
-#[derive(Default, Serialize, JsonSchema)]
-#[schemars(rename = "Token")]
-pub(crate) struct TokenJson {
-    /// Null if the client needs no token.
-    #[serialize_always]
-    name: Option<PrincipalName>,
-    read: Option<Vec<TokenPrefix>>,
-    write: Option<Vec<TokenPrefix>>,
-    metrics: Option<bool>,
-    admin: bool,
-    expires_ms: Option<u64>,
-    created_index: Option<u64>,
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct CreatedToken {
-    #[serde(flatten)]
-    details: TokenJson,
-    /// The secret. No other response contains it.
-    token: String,
-    index: u64,
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct RenewedToken {
-    #[serde(flatten)]
-    details: TokenJson,
-    index: u64,
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct Tokens {
-    tokens: Vec<TokenJson>,
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct RevokedToken {
-    name: TokenName,
-    index: u64,
+fn prefix_json(prefix: &Prefix) -> TokenPrefix {
+    match std::str::from_utf8(prefix) {
+        Ok(text) => TokenPrefix::Text(text.to_owned()),
+        Err(_) => TokenPrefix::Bytes { base64: STANDARD.encode(prefix) },
+    }
 }
 
 /// `POST /v1/tokens`. Only the leader knows the time on which a majority agrees.
@@ -182,16 +103,16 @@ fn check_outcome(outcome: TokenOutcome, name: &TokenName) -> Result<(), ApiError
 }
 
 fn created(new: &NewToken, text: &TokenText, index: u64) -> CreatedToken {
-    let details = describe(new.name.clone().into(), &new.rights, new.expiry.unix_ms);
+    let details = describe(new.name.as_str(), &new.rights, new.expiry.unix_ms);
     CreatedToken { details, token: text.as_str().to_owned(), index }
 }
 
 fn build(app: &App, body: &Bytes) -> Result<(NewToken, TokenText), ApiError> {
     let example = "{\"name\":\"ci\",\"write\":[\"app/\"]}";
-    let CreateTokenRequest { name, read, write, metrics, admin, ttl } =
+    let api::NewToken { name, read, write, metrics, admin, ttl } =
         body::parse_json_object(body, example)?;
     let prefixes = |written: Vec<TokenPrefix>| -> Result<Vec<Prefix>, ApiError> {
-        written.into_iter().map(TokenPrefix::into_prefix).collect()
+        written.into_iter().map(parse_prefix).collect()
     };
     let rights = Rights { read: prefixes(read)?, write: prefixes(write)?, metrics, admin };
     if rights == Rights::default() {
@@ -223,11 +144,10 @@ fn generate(
     Ok((NewToken { id, name, hash, rights, expiry }, text))
 }
 
-fn describe(name: PrincipalName, rights: &Rights, expires_unix_ms: u64) -> TokenJson {
-    let prefixes =
-        |prefixes: &[Prefix]| Some(prefixes.iter().map(TokenPrefix::from_prefix).collect());
-    TokenJson {
-        name: Some(name),
+fn describe(name: &str, rights: &Rights, expires_unix_ms: u64) -> api::Token {
+    let prefixes = |prefixes: &[Prefix]| Some(prefixes.iter().map(prefix_json).collect());
+    api::Token {
+        name: Some(name.to_owned()),
         read: prefixes(&rights.read),
         write: prefixes(&rights.write),
         metrics: Some(rights.metrics),
@@ -237,10 +157,10 @@ fn describe(name: PrincipalName, rights: &Rights, expires_unix_ms: u64) -> Token
     }
 }
 
-fn to_token_json(token: &Token) -> TokenJson {
-    TokenJson {
+fn to_token_json(token: &Token) -> api::Token {
+    api::Token {
         created_index: Some(token.created.get()),
-        ..describe(token.name.clone().into(), &token.rights, token.expiry.unix_ms)
+        ..describe(token.name.as_str(), &token.rights, token.expiry.unix_ms)
     }
 }
 
@@ -255,14 +175,14 @@ pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response
 
 /// `GET /v1/token`.
 pub(crate) async fn current_token(State(app): State<App>, head: Parts) -> Response {
-    let admin = TokenJson { admin: true, ..TokenJson::default() };
+    let admin = api::Token { admin: true, ..api::Token::default() };
     let document = match Access::from_extensions(&app, &head.extensions) {
         Access::Token(_, token) => to_token_json(&token),
-        Access::Admin(_) => TokenJson { name: Some(TokenName::admin().into()), ..admin },
+        Access::Admin(_) => api::Token { name: Some(TokenName::admin().to_string()), ..admin },
         Access::Certificate(name) => {
             let all = || vec![Prefix::default()];
             let rights = Rights { read: all(), write: all(), metrics: true, admin: false };
-            TokenJson { expires_ms: None, ..describe(name, &rights, 0) }
+            api::Token { expires_ms: None, ..describe(name.as_str(), &rights, 0) }
         }
         Access::AuthDisabled | Access::Anonymous | Access::Node(_) => admin,
     };
@@ -276,13 +196,15 @@ pub(crate) async fn revoke(State(app): State<App>, request: Request) -> Result<R
         app.store.newest_token(&request.name)?;
         Ok((TokenChange::Revoke { name: request.name.clone() }, ()))
     };
-    request.serve(&app, plan, |(), index| RevokedToken { name: request.name.clone(), index }).await
+    request
+        .serve(&app, plan, |(), index| RevokedToken { name: request.name.to_string(), index })
+        .await
 }
 
 /// `POST /v1/tokens/{name}/renew`.
 pub(crate) async fn renew(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
     let request = ChangeRequest::read(&app, request).await?;
-    let RenewRequest { ttl } = request.parse_body()?;
+    let Renewal { ttl } = request.parse_body()?;
     let ttl_ms = parse_ttl_ms(ttl)?;
     let plan = || {
         let (id, token) = app.store.newest_token(&request.name)?;
@@ -296,7 +218,7 @@ pub(crate) async fn renew(State(app): State<App>, request: Request) -> Result<Re
 /// `POST /v1/tokens/{name}/rotate`.
 pub(crate) async fn rotate(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
     let request = ChangeRequest::read(&app, request).await?;
-    let RotateRequest { ttl, grace } = request.parse_body()?;
+    let Rotation { ttl, grace } = request.parse_body()?;
     let ttl_ms = parse_ttl_ms(ttl)?;
     let grace = grace.map_or(Ok(GRACE_DEFAULT), |grace| parse_duration(&grace))?;
     let plan = || {

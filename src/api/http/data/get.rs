@@ -1,6 +1,5 @@
 //! Reads of keys: `GET /v1/kv` and `GET /v1/kv/{key}`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,14 +8,12 @@ use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_admission::Class;
+use bitacora_api::{Folder, Page};
 use bitacora_os::clock::{parse_rfc3339, rfc3339};
 use bitacora_state::command::txn::KeyRange;
 use bitacora_telemetry::metrics::ReadResult;
 use bitacora_types::{ClusterId, Index, Key, Value, parse_duration, whole_ms};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use schemars::JsonSchema;
-use serde::Serialize;
-use serde_with::skip_serializing_none;
 use tokio::time::{Instant, timeout};
 
 use super::parse;
@@ -24,7 +21,7 @@ use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
-use crate::api::common::fields::{self, Item, item, to_json};
+use crate::api::common::fields::{self, item, to_json};
 use crate::api::common::names::KV_PREFIX;
 use crate::api::common::on_drop::OnDrop;
 use crate::api::common::params::{
@@ -159,31 +156,6 @@ fn parse_past_time(text: &str, now_unix_ms: u64) -> Result<u64, ApiError> {
         ),
     };
     Err(params::bad_parameter("at", reason))
-}
-
-/// Some keys of a range, in order.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct Page {
-    items: Vec<Item>,
-    count: usize,
-    next_cursor: Option<String>,
-    index: Option<u64>,
-    cluster_id: String,
-    /// The TTL of each lease of these keys.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    lease_ttls_ms: Option<BTreeMap<String, u64>>,
-    /// Only with `folders=true`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    folders: Option<Vec<Folder>>,
-}
-
-/// The keys that have a prefix, which ends with a slash.
-#[skip_serializing_none]
-#[derive(Serialize, JsonSchema)]
-struct Folder {
-    prefix: Option<String>,
-    prefix_base64: Option<String>,
-    count: u64,
 }
 
 /// How a page is encoded.
@@ -394,7 +366,7 @@ fn encode_json(read: &ReadOutput<ListPage>, format: PageFormat, cluster: Cluster
         next_cursor: read.value.next.as_ref().map(fields::page_cursor),
         index: read.index.map(Index::get),
         cluster_id: cluster.to_string(),
-        lease_ttls_ms: (!ttls_ms.is_empty()).then(|| ttls.collect()),
+        lease_ttls_ms: ttls.collect(),
         folders: format.has_folders.then(|| folders.collect()),
     })
 }

@@ -4,12 +4,11 @@ use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::Response;
 use bitacora_admission::Budget;
+use bitacora_api::{self as api, History};
 use bitacora_types::Index;
-use schemars::JsonSchema;
-use serde::Serialize;
 
 use super::get;
-use super::watch::Change;
+use super::watch::change_json;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::budget::request_budget;
@@ -34,23 +33,6 @@ pub(crate) const HISTORY_PARAMS: &[Param] = &[
     params::TIMEOUT,
     params::FORWARD,
 ];
-
-/// The recent changes of a key, the newest first.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct History {
-    changes: Vec<HistoryEntry>,
-    next_before: Option<u64>,
-    /// No change is missing from this index on.
-    complete_from: u64,
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct HistoryEntry {
-    #[serde(flatten)]
-    change: Change,
-    index: u64,
-    time_ms: u64,
-}
 
 /// `GET /v1/history/{key}`: the newest changes first.
 pub(crate) async fn history(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
@@ -78,10 +60,7 @@ pub(crate) async fn history(State(app): State<App>, head: Parts) -> Result<Respo
     Ok(receipt::json_response(read::encode_blocking(&app, &budget, options.deadline, read).await?))
 }
 
-fn entry(change: &KeyChange) -> HistoryEntry {
-    HistoryEntry {
-        change: Change::new(change, true),
-        index: change.index.get(),
-        time_ms: change.wall_unix_ms,
-    }
+fn entry(change: &KeyChange) -> api::KeyChange {
+    let (index, time_ms) = (Some(change.index.get()), Some(change.wall_unix_ms));
+    api::KeyChange { index, time_ms, ..change_json(change, true) }
 }

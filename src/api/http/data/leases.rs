@@ -5,19 +5,19 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
+use bitacora_api::{Lease, Leases, NewLease};
 use bitacora_state::command::txn::{TxnOp, TxnOpResult};
 use bitacora_state::command::{Command, Outcome};
 use bitacora_types::{LeaseId, parse_duration, whole_ms};
 use bytes::Bytes;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::time::Instant;
 
 use super::put::{self, WriteEndpoint};
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
-use crate::api::common::fields::{KeyFields, to_json};
+use crate::api::common::fields::{key_item, to_json};
 use crate::api::common::forward::{self, Served};
 use crate::api::common::names::LEASES_PREFIX;
 use crate::api::common::params::{self, Param, ParamKind, Params};
@@ -40,36 +40,11 @@ pub(crate) const LIST_PARAMS: &[Param] = &[
 /// Parameters of requests that only the leader can serve.
 pub(crate) const LEADER_READ_PARAMS: &[Param] = &[params::TIMEOUT, params::FORWARD];
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct GrantRequest {
-    ttl: String,
-    lease: Option<String>,
-}
-
-/// A lease and its remaining time.
-#[derive(Serialize, JsonSchema)]
-#[expect(clippy::struct_field_names, reason = "the names in JSON")]
-pub(crate) struct Lease {
-    lease: String,
-    ttl_ms: u64,
-    remaining_ms: u64,
-    key_count: u32,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    keys: Option<Vec<KeyFields>>,
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct Leases {
-    leases: Vec<Lease>,
-    next_cursor: Option<String>,
-}
-
 /// `POST /v1/leases`.
 pub(crate) async fn grant(State(app): State<App>, request: Request) -> Response {
     let build = |head: &Parts, body: Bytes, _: &mut Params| {
         params::refuse_precondition(&head.headers)?;
-        let GrantRequest { ttl, lease } = body::parse_json_object(&body, "{\"ttl\":\"10s\"}")?;
+        let NewLease { ttl, lease } = body::parse_json_object(&body, "{\"ttl\":\"10s\"}")?;
         let ttl_ms = params::check_ttl(parse_duration(&ttl)?)?;
         let lease = lease.map(|lease| lease.parse()).transpose()?;
         Ok(Command::Txn(vec![TxnOp::Grant { lease, ttl_ms }].into()))
@@ -184,9 +159,10 @@ pub(crate) async fn serve_on_leader<T: Clone, R: Serialize>(
 }
 
 fn to_lease_json(lease: &LeaseReport) -> Lease {
-    let keys = (!lease.keys.is_empty()).then(|| lease.keys.iter().map(KeyFields::from).collect());
+    let keys = (!lease.keys.is_empty())
+        .then(|| lease.keys.iter().map(|key| key_item(key.as_bytes())).collect());
     Lease {
-        lease: lease.id.to_string(),
+        id: lease.id.to_string(),
         ttl_ms: whole_ms(lease.ttl),
         remaining_ms: whole_ms(lease.remaining),
         key_count: lease.keys_len,

@@ -7,6 +7,7 @@ use axum::extract::{Request, State};
 use axum::http::{Uri, request::Parts};
 use axum::response::Response;
 use bitacora_admission::{Budget, Permit};
+use bitacora_api::{LockClient, LockQueue};
 use bitacora_state::command::Command;
 use bitacora_state::command::LOCK_VALUE_MAX_BYTES;
 use bitacora_state::command::txn::{KeyRange, TxnOp};
@@ -14,8 +15,6 @@ use bitacora_tasks::{OnError, StopToken};
 use bitacora_types::{Key, KeyEntry, LeaseId, Right, Value};
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
-use schemars::JsonSchema;
-use serde::Serialize;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::Instrument as _;
@@ -25,7 +24,7 @@ use super::put::{self, content_type};
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
-use crate::api::common::fields::{Item, item, to_json};
+use crate::api::common::fields::{item, to_json};
 use crate::api::common::forward::{self, Served};
 use crate::api::common::lock::{
     SHUTDOWN_GRACE, acquire_waiter_permit, cleanup_deadline, propose_cleanup, retry_cleanup,
@@ -65,21 +64,6 @@ pub(crate) const ACQUIRE_PARAMS: &[Param] = &[
     params::TIMEOUT,
     params::FORWARD,
 ];
-
-/// A client that holds a lock or waits for it.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct LockClient {
-    #[serde(flatten)]
-    item: Item,
-    /// The fencing token.
-    token: u64,
-}
-
-/// The holder of a lock, and then the clients that wait for it.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct LockQueue {
-    queue: Vec<LockClient>,
-}
 
 /// `POST /v1/locks/{name}`.
 pub(crate) async fn acquire(

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use http_body::Frame;
 use tokio::time::Instant;
 
-use super::log_entry::LogEntryJson;
+use super::log_entry::entry_json;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::budget::request_budget;
@@ -203,7 +203,7 @@ impl Feed for LogFeed {
 fn encode_entries(entries: &[LogEntry], framing: Framing) -> String {
     let mut text = String::new();
     for entry in entries {
-        let document = to_json(&LogEntryJson::from(entry));
+        let document = to_json(&entry_json(entry));
         // Writing to a String cannot fail.
         let _ = match framing {
             Framing::Ndjson => writeln!(text, "{document}"),
@@ -232,7 +232,7 @@ mod tests {
             let (origin, command) = ("node1".parse().unwrap(), Command::Token(change));
             let proposal = Proposal { wall_unix_ms: 1, origin, principal: by, command };
             let position = Position { term: Term::new(1), index: Index::new(2) };
-            json!(LogEntryJson::from(&LogEntry { position, kind: EntryKind::Proposal(proposal) }))
+            json!(entry_json(&LogEntry { position, kind: EntryKind::Proposal(proposal) }))
         };
         let head = |more: Json| {
             let mut line = json!({

@@ -9,13 +9,11 @@ use axum::extract::{Request, State};
 use axum::http::HeaderValue;
 use axum::response::Response;
 use bitacora_admission::Budget;
+use bitacora_api::{self as api, WatchEvent};
 use bitacora_state::command::txn::KeyRange;
 use bitacora_types::{Index, whole_ms};
 use bytes::Bytes;
 use http_body::Frame;
-use schemars::JsonSchema;
-use serde::Serialize;
-use serde_with::skip_serializing_none;
 use tokio::time::Instant;
 
 use crate::api::App;
@@ -23,7 +21,7 @@ use crate::api::common::auth::access::Access;
 use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, Framing};
-use crate::api::common::fields::{EntryFields, Item, KeyFields, item, to_json};
+use crate::api::common::fields::{item, key_item, to_json};
 use crate::api::common::params::{self, Param, ParamKind, Params, TIMEOUT_MAX};
 use crate::api::common::read;
 use crate::store::{
@@ -51,46 +49,16 @@ pub(crate) const WATCH_PARAMS: &[Param] = &[
     feed::MAX_STALENESS,
 ];
 
-/// A line of a watch.
-#[derive(Serialize, JsonSchema)]
-#[serde(untagged)]
-pub(crate) enum WatchLine {
-    /// All changes of one entry.
-    #[expect(dead_code, reason = "`Lines` writes this variant in chunks, because it can be large")]
-    Changes { index: u64, time_ms: u64, changes: Vec<Change> },
-    /// The server-sent event `bookmark`.
-    Bookmark { index: u64, staleness_ms: Option<u64> },
-    /// The server-sent event `state`.
-    State { state: Vec<Item> },
-}
-
-/// A change of one key.
-#[skip_serializing_none]
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct Change {
-    #[serde(flatten)]
-    key: KeyFields,
-    #[serde(flatten)]
-    after: Option<EntryFields>,
-    op: ChangeOp,
-    prev: Option<Item>,
-}
-
-#[derive(Debug, Clone, Copy, Serialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum ChangeOp {
-    Put,
-    Delete,
-}
-
-impl Change {
-    pub(super) fn new(KeyChange { key, before, after, .. }: &KeyChange, with_prev: bool) -> Self {
-        Self {
-            key: key.into(),
-            after: after.as_ref().map(|entry| EntryFields::new(entry, false)),
-            op: if after.is_some() { ChangeOp::Put } else { ChangeOp::Delete },
-            prev: before.as_ref().filter(|_| with_prev).map(|entry| item(key, entry, false)),
-        }
+pub(super) fn change_json(
+    KeyChange { key, before, after, .. }: &KeyChange,
+    with_prev: bool,
+) -> api::KeyChange {
+    let item = |entry| item(key, entry, false);
+    api::KeyChange {
+        item: after.as_ref().map_or_else(|| key_item(key.as_bytes()), item),
+        op: if after.is_some() { "put" } else { "delete" }.to_owned(),
+        prev: before.as_ref().filter(|_| with_prev).map(item),
+        ..api::KeyChange::default()
     }
 }
 
@@ -187,7 +155,7 @@ impl Feed for WatchFeed {
         }
         self.state = page.next.map(|next| (keys.intersect(next.as_bytes().to_vec(), None), after));
         let items = page.items.iter().map(|(key, entry)| item(key, entry, false));
-        let state = WatchLine::State { state: items.collect() };
+        let state = WatchEvent { state: Some(items.collect()), ..WatchEvent::default() };
         Ok(Some(self.framing.event_frame("state", None, &state).into()))
     }
 
@@ -202,7 +170,8 @@ impl Feed for WatchFeed {
     fn bookmark(&self, subscriber: &Subscriber, age: Option<Duration>) -> Option<Bytes> {
         // Until the current state is sent, a client cannot continue at an index.
         let upto = feed::read_upto(&self.app.store, subscriber).filter(|_| self.state.is_none())?;
-        let mark = WatchLine::Bookmark { index: upto.get(), staleness_ms: age.map(whole_ms) };
+        let (index, staleness_ms) = (Some(upto.get()), Some(age.map(whole_ms)));
+        let mark = WatchEvent { index, staleness_ms, ..WatchEvent::default() };
         Some(self.framing.event_frame("bookmark", Some(upto), &mark).into())
     }
 }
@@ -229,7 +198,7 @@ impl Lines {
             let time = change.wall_unix_ms;
             let _ = write!(text, "{{\"index\":{index},\"time_ms\":{time},\"changes\":[");
         }
-        text.push_str(&to_json(&Change::new(change, self.with_prev)));
+        text.push_str(&to_json(&change_json(change, self.with_prev)));
         self.is_open = self.changes.peek().is_some_and(|next| next.index == index);
         if !self.is_open {
             text.push_str(match self.framing {

@@ -4,14 +4,12 @@
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
+use bitacora_api::{Durability, WriteStatus};
 use bitacora_state::Owner;
 use bitacora_state::command::txn::TxnOpResult;
 use bitacora_state::command::{Command, Outcome};
 use bitacora_types::{Index, Position, WriteId};
 use bytes::Bytes;
-use schemars::JsonSchema;
-use serde::Serialize;
-use serde_with::skip_serializing_none;
 use tokio::time::Instant;
 
 use super::get;
@@ -19,49 +17,17 @@ use super::put::{self, WriteEndpoint};
 use crate::api::App;
 use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::budget::request_budget;
-use crate::api::common::error::{ApiError, InlineError};
+use crate::api::common::error::ApiError;
 use crate::api::common::fields::to_json;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::names::WRITES_PREFIX;
 use crate::api::common::params::{self, Param, Params};
-use crate::api::common::receipt::{self, AckJson, Effect};
+use crate::api::common::receipt;
 use crate::store::{Consistency, ErrorCode, Role, rejection_error};
 
 /// Parameters of `GET /v1/writes/{id}`.
 pub(crate) const STATUS_PARAMS: &[Param] =
     &[params::CONSISTENCY, get::MAX_STALENESS, get::MIN_INDEX, params::TIMEOUT, params::FORWARD];
-
-/// The state of a write that has an `Idempotency-Key`.
-#[skip_serializing_none]
-#[derive(Default, Serialize, JsonSchema)]
-pub(crate) struct WriteStatus {
-    #[serde(flatten)]
-    effect: Effect,
-    #[serde(flatten)]
-    acks: Option<Durability>,
-    #[serde(flatten)]
-    error: Option<InlineError>,
-    state: WriteState,
-    index: Option<u64>,
-    term: Option<u64>,
-}
-
-#[derive(Debug, Clone, Copy, Default, Serialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum WriteState {
-    #[default]
-    Pending,
-    Applied,
-    Rejected,
-    Cancelled,
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct Durability {
-    acks: Vec<AckJson>,
-    quorum: usize,
-    voters: usize,
-}
 
 /// `GET /v1/writes/{id}`.
 pub(crate) async fn get_status(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
@@ -91,7 +57,10 @@ pub(crate) async fn get_status(State(app): State<App>, head: Parts) -> Result<Re
     match app.store.find_write(owner, &id) {
         // The write was applied while this node looked for it in the log.
         Some((position, outcome)) => Ok(respond(&app, &access, position, outcome)),
-        None if is_pending => Ok(receipt::json_response(to_json(&WriteStatus::default()))),
+        None if is_pending => Ok(receipt::json_response(to_json(&WriteStatus {
+            state: "pending".to_owned(),
+            ..WriteStatus::default()
+        }))),
         None => {
             let detail = format!(
                 "no write with this Idempotency-Key was applied for a token of this name; it may \
@@ -137,16 +106,16 @@ fn respond(app: &App, access: &Access, position: Position, mut outcome: Outcome)
         done.results = vec![TxnOpResult::Evicted];
     }
     let (state, acks, error) = match rejection_error(&outcome) {
-        _ if outcome == Outcome::Cancelled => (WriteState::Cancelled, None, None),
-        None => (WriteState::Applied, acks(app, position.index), None),
-        Some(error) => (WriteState::Rejected, None, Some(ApiError::from(error).into_inline())),
+        _ if outcome == Outcome::Cancelled => ("cancelled", None, None),
+        None => ("applied", acks(app, position.index), None),
+        Some(error) => ("rejected", None, Some(ApiError::from(error).into_inline())),
     };
     let (index, term) = (Some(position.index.get()), Some(position.term.get()));
     receipt::json_response(to_json(&WriteStatus {
-        effect: Effect::from(&outcome),
+        effect: receipt::effect(&outcome),
         acks,
         error,
-        state,
+        state: state.to_owned(),
         index,
         term,
     }))
@@ -162,7 +131,7 @@ fn acks(app: &App, index: Index) -> Option<Durability> {
     let voters = status.members.iter().filter(|member| member.is_voter);
     let acks = voters.map(|member| {
         let is_durable = app.store.is_durable_on(member, index, status.term);
-        AckJson::new(&member.name, status.leader == Some(member.node), is_durable)
+        receipt::ack(&member.name, status.leader == Some(member.node), is_durable)
     });
     Some(Durability { acks: acks.collect(), quorum: status.quorum, voters: status.voter_count() })
 }

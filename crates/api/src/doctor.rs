@@ -1,0 +1,229 @@
+//! The diagnosis of a cluster, and the reports from which it is made.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{CatchUp, SnapshotProgress};
+
+/// The findings about the cluster, and the report of each member.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Diagnosis {
+    pub status: Severity,
+    pub served_by: String,
+    pub cluster_id: String,
+    pub leader: Option<String>,
+    pub term: u64,
+    pub writable: bool,
+    pub fault_tolerance: Option<usize>,
+    pub findings: Vec<Finding>,
+    pub nodes: Vec<DiagnosedMember>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct DiagnosedMember {
+    pub name: String,
+    pub url: String,
+    #[schemars(extend("enum" = ["voter", "learner"]))]
+    pub role: String,
+    pub reachable: bool,
+    pub replicating: Option<bool>,
+    pub lag_entries: Option<u64>,
+    pub catch_up: Option<CatchUp>,
+    pub last_ack_ms: Option<f64>,
+    pub round_trip_ms: f64,
+    pub clock_ahead_ms: Option<i64>,
+    pub report: Option<Report>,
+    /// Why there is no report.
+    pub error: Option<String>,
+}
+
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    Ok,
+    /// For information. Nothing is wrong.
+    Note,
+    /// The cluster works, but the next failure may stop it.
+    Warning,
+    /// Something does not work.
+    #[default]
+    Critical,
+}
+
+impl Severity {
+    /// A finding about the whole cluster.
+    pub fn finding(
+        self,
+        code: &str,
+        message: impl Into<String>,
+        action: impl Into<String>,
+    ) -> Finding {
+        Finding {
+            severity: self,
+            code: code.to_owned(),
+            node: None,
+            message: message.into(),
+            action: action.into(),
+        }
+    }
+}
+
+impl std::fmt::Display for Severity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// One finding.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Finding {
+    /// How serious it is.
+    pub severity: Severity,
+    /// The kind of finding.
+    pub code: String,
+    /// The node that it is about, if it is about one.
+    pub node: Option<String>,
+    /// What was found.
+    pub message: String,
+    /// What to do next.
+    pub action: String,
+}
+
+/// The report of a node about itself. Older versions leave out some fields.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts in a JSON document")]
+pub struct Report {
+    /// Its name.
+    pub node: String,
+    /// Its cluster; `None` if it belongs to none.
+    pub cluster_id: Option<String>,
+    /// What its disk has lost, as a sentence. Then it takes no part in the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost_entries: Option<String>,
+    /// Size of the data that it has quarantined after such a loss.
+    pub quarantined_bytes: u64,
+    /// How its state is corrupt, or differs from that of other nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub divergence: Option<String>,
+    /// Whether it serves no data because of that.
+    pub fenced: bool,
+    /// Why it cannot call its leader, although heartbeats arrive. Then it is not ready.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leader_call_error: Option<String>,
+    /// What it waits for while it belongs to no cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waiting_for: Option<String>,
+    /// Its raft id.
+    pub raft_id: Option<u64>,
+    /// The version of bitacora that it runs.
+    pub version: String,
+    /// `leader`, `follower`, `candidate` or `learner`.
+    pub role: String,
+    /// Its term.
+    pub term: u64,
+    /// The last index that it knows to be committed.
+    pub commit_index: Option<u64>,
+    /// The last index that it has applied.
+    pub applied_index: Option<u64>,
+    /// Its process id.
+    pub pid: Option<u32>,
+    /// How long the process has been running.
+    pub uptime_ms: Option<u64>,
+    /// Its wall clock. A version that does not report it does not report the fields below either.
+    pub clock_unix_ms: Option<u64>,
+    /// Size of the disk that has the data directory.
+    pub disk_size_bytes: Option<u64>,
+    /// Free space on this disk.
+    pub disk_free_bytes: Option<u64>,
+    /// Whether it refuses writes because of too little space.
+    pub disk_full: bool,
+    /// Whether its keys and values have reached their limit.
+    pub state_full: bool,
+    /// Its resident memory without the page cache; `None` on systems other than Linux.
+    pub memory_used_bytes: Option<u64>,
+    /// Its memory limit.
+    pub memory_max_bytes: u64,
+    /// Why its last scheduled backup has failed, while it leads.
+    pub backup_error: Option<String>,
+    /// How far back its history reaches; `None` if it has no changes.
+    pub history_age_ms: Option<u64>,
+    /// Whether memory limits that history.
+    pub history_full: bool,
+    /// What was scarce in the last minute, and for which tenant.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shortage: Option<String>,
+    /// The progress of the snapshot that it is receiving, if any.
+    pub snapshot: Option<SnapshotProgress>,
+    /// Usual duration of a recent sync of its log.
+    pub fsync_p50_ms: Option<f64>,
+    /// Longest duration of a recent sync of its log.
+    pub fsync_max_ms: Option<f64>,
+    /// How long entries have been waiting for a sync that has not finished.
+    pub fsync_pending_ms: Option<f64>,
+    /// 95th percentile of the recent delays of its runtime.
+    pub runtime_lag_p95_ms: Option<f64>,
+    /// Longest recent delay of its runtime.
+    pub runtime_lag_max_ms: Option<f64>,
+    /// Options that other nodes depend on.
+    pub options: Option<Options>,
+    /// Active faults, in words; `None` if fault injection is disabled.
+    pub faults: Option<Vec<String>>,
+    /// Its access control settings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub security: Option<Security>,
+}
+
+/// The options of a node that other nodes depend on.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Options {
+    /// The largest body that it accepts from a client.
+    pub body_max_bytes: u64,
+    /// How often it sends heartbeats when it leads.
+    pub heartbeat_interval_ms: u64,
+    /// The shortest time without a heartbeat after which it starts an election.
+    pub election_timeout_min_ms: u64,
+    /// The options of which only the leader's value applies, with their values.
+    #[serde(default)]
+    pub leader_options: BTreeMap<String, String>,
+}
+
+/// The access control settings of a node.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Security {
+    /// The option `insecure`; empty: every client must authenticate, or only this
+    /// machine can reach the node.
+    pub insecure: String,
+    /// The public names of the keys in the file of the cluster secret. The first one is the key
+    /// that the node presents; it trusts all. Empty: it has no secret.
+    pub keys: Vec<String>,
+    /// The key that the node presented before the last swap, if it has run since then.
+    pub retired_key: Option<String>,
+    /// The first of the tokens that expire soon, the most urgent first.
+    pub expiring_tokens: Vec<ExpiringToken>,
+    /// When the first certificate of the chain in `tls_cert` expires.
+    pub tls_cert_expires_unix_ms: Option<u64>,
+    /// When the next authority in `client_ca` expires; the last one if all have expired.
+    pub client_ca_expires_unix_ms: Option<u64>,
+    /// Why files with keys or certificates cannot be reloaded.
+    pub reload_errors: Vec<String>,
+}
+
+/// A token that expires soon.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ExpiringToken {
+    /// Its name.
+    pub name: String,
+    /// The time that it has left.
+    pub remaining_ms: u64,
+}

@@ -1,0 +1,105 @@
+//! Keys, pages of keys, and their changes.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
+
+/// The largest page of a list or of the log that a node returns.
+pub const PAGE_MAX: u64 = 1000;
+
+/// A key, with as much of its value and metadata as the document has.
+#[skip_serializing_none]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Item {
+    /// The key, if it is text.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub key: String,
+    /// The key in base64, if it is not text.
+    pub key_base64: Option<String>,
+    /// The value, if it is text.
+    pub value: Option<String>,
+    /// The value in base64, if it is not text.
+    pub value_base64: Option<String>,
+    pub content_type: Option<String>,
+    pub create_index: Option<u64>,
+    /// The index of the key's last change.
+    pub modify_index: Option<u64>,
+    /// How many times the key was set since it was created.
+    pub version: Option<u64>,
+    /// The lease that the key is attached to.
+    pub lease: Option<String>,
+}
+
+/// Some keys of a range, in order.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Page {
+    pub items: Vec<Item>,
+    pub count: usize,
+    pub next_cursor: Option<String>,
+    pub index: Option<u64>,
+    pub cluster_id: String,
+    /// The TTL of each lease of these keys.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub lease_ttls_ms: BTreeMap<String, u64>,
+    /// Only with `folders=true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub folders: Option<Vec<Folder>>,
+}
+
+/// The keys that have a prefix, which ends with a slash.
+#[skip_serializing_none]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Folder {
+    pub prefix: Option<String>,
+    pub prefix_base64: Option<String>,
+    pub count: u64,
+}
+
+/// The recent changes of a key, the newest first.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct History {
+    pub changes: Vec<KeyChange>,
+    pub next_before: Option<u64>,
+    /// No change is missing from this index on.
+    pub complete_from: u64,
+}
+
+/// What an entry of the log did to a key.
+#[skip_serializing_none]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct KeyChange {
+    /// The key, with its new value.
+    #[serde(flatten)]
+    pub item: Item,
+    #[schemars(extend("enum" = ["put", "delete"]))]
+    pub op: String,
+    /// The key before the change. Only in a history, and in a watch with `prev=true`.
+    pub prev: Option<Item>,
+    /// Only in a history. A watch has the index and the time once, in its [`WatchEvent`].
+    pub index: Option<u64>,
+    pub time_ms: Option<u64>,
+}
+
+/// A line of a watch: a part of the first `state`, the `changes` of one entry, or a bookmark, which
+/// has an `index` up to which nothing is missing.
+#[skip_serializing_none]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct WatchEvent {
+    pub index: Option<u64>,
+    /// Milliseconds since 1970, by the leader's clock.
+    pub time_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<KeyChange>,
+    pub state: Option<Vec<Item>>,
+    /// Of a bookmark: the age of the node's state, or null if more changes follow at once.
+    #[serde(deserialize_with = "serde_with::rust::double_option::deserialize")]
+    pub staleness_ms: Option<Option<u64>>,
+}

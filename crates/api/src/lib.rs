@@ -1,0 +1,54 @@
+//! The JSON documents of the HTTP API, for the server, the CLI and the Rust client. The schemas of
+//! `GET /openapi.json` are derived from them, and `docs/api.md` explains them.
+//!
+//! Responses are parsed leniently, so that a program works with a cluster of another version: a
+//! missing field has its default, an unknown one is ignored, and roles and kinds are strings. An
+//! unknown field in a request is an error.
+
+mod activity;
+mod cluster;
+mod doctor;
+mod faults;
+mod keys;
+mod leases;
+mod log;
+pub mod patterns;
+mod problem;
+mod receipt;
+mod tokens;
+
+pub use self::activity::*;
+pub use self::cluster::*;
+pub use self::doctor::*;
+pub use self::faults::*;
+pub use self::keys::*;
+pub use self::leases::*;
+pub use self::log::*;
+pub use self::problem::*;
+pub use self::receipt::*;
+pub use self::tokens::*;
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_receipt_of_a_later_version_is_parsed() {
+        let results = json!([{"item": null}, {"deleted": null}, {"new": 1}]);
+        let acks = json!([{"node": "node3", "role": "witness", "state": "pending"}]);
+        let receipt = json!({"index": 42, "acks": acks, "results": results, "new": 1});
+        let receipt: Receipt = from_value(receipt).unwrap();
+        assert_eq!((receipt.index, receipt.acks[0].ms), (42, None));
+        assert_eq!(json!(receipt.effect), json!({"results": results}));
+    }
+
+    #[test]
+    fn unknown_values_may_be_null() {
+        let cluster = json!({"leader": null, "members": [{"name": "a", "lag_entries": null}]});
+        assert_eq!(from_value::<Cluster>(cluster).unwrap().members[0].lag_entries, None);
+        let heartbeat = json!({"cluster_id": null, "commit_index": null, "pid": 7});
+        assert_eq!(from_value::<Heartbeat>(heartbeat).unwrap().pid, 7);
+    }
+}
