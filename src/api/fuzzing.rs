@@ -18,11 +18,11 @@ use bytes::{Buf, Bytes};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
 use super::common::names::KV_PREFIX;
-use super::common::params::{self, Params};
 use super::common::proposals::messages::{self, Write, WriteResult};
 use super::http::admin::faults::parse_fault;
 use super::http::data::log_entry::txn_json;
 use super::http::data::{put, txn};
+use super::http::params::{self, Params};
 use super::server::h2_authority;
 
 /// Target `http_inputs`. The first byte selects how the rest is parsed.
@@ -110,14 +110,14 @@ fn query(bytes: &[u8]) {
 
 fn path(bytes: &[u8]) {
     if let Ok(uri) = Uri::try_from([KV_PREFIX.as_bytes(), bytes].concat()) {
-        let _ = params::path_key(&uri, KV_PREFIX);
+        let _ = params::path_key(&uri);
     }
     // The percent-encoded path of any key must give the same key, on the leader and forwarded.
     let Ok(key) = Key::new(bytes) else { return };
     let encoded = format!("{KV_PREFIX}{}", percent_encode(bytes, NON_ALPHANUMERIC));
     let Ok(uri) = encoded.parse::<Uri>() else { return };
     let is_dot_segment = matches!(bytes, b"." | b"..");
-    let read = params::path_key(&uri, KV_PREFIX)
+    let read = params::path_key(&uri)
         .ok()
         .map(super::common::auth::access::RequestedKeys::unchecked_for_command);
     assert_eq!(read, Some(key).filter(|_| !is_dot_segment), "U1: a key in a path");

@@ -19,9 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_api::{Finding, Report, Severity};
-use bitacora_types::{NodeName, names};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use bitacora_types::NodeName;
 
 use super::{ClusterHealth, Liveness, Member, MemberStatus, SnapshotProgress, SpaceLevel};
 

@@ -7,7 +7,7 @@ use std::time::Instant;
 use bitacora_api::{Item, LogEntry};
 use bitacora_verify::{
     Action, Change, Condition, Consistency, Entry, History, NodeLog, Operation, Outcome, Scan,
-    ScannedKey, Verdict, VersionedValue,
+    Verdict,
 };
 use serde::Deserialize;
 use serde_json::Value as Json;

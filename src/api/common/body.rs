@@ -9,7 +9,6 @@ use axum::http::{HeaderMap, header};
 use bitacora_types::BODY_MAX_BYTES;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
-use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::Instant;
 
 use super::budget::request_budget;
@@ -151,22 +150,6 @@ async fn next_chunk(
             Err(ApiError::new(ErrorCode::BodyTimeout, detail))
         }
     }
-}
-
-/// Parses a JSON object. `shape` is an example of it.
-pub(crate) fn parse_json_object<T: DeserializeOwned>(
-    body: &Bytes,
-    shape: &str,
-) -> Result<T, ApiError> {
-    let bad_json = |detail| ApiError::new(ErrorCode::BadJson, detail);
-    serde_json::from_slice::<IgnoredAny>(body)
-        .map_err(|error| bad_json(format!("the body is not JSON ({error}); send {shape}")))?;
-    if !body.trim_ascii_start().starts_with(b"{") {
-        let detail = format!("the body is JSON, but not an object; send {shape}");
-        return Err(ApiError::new(ErrorCode::NotAnObject, detail));
-    }
-    serde_json::from_slice(body)
-        .map_err(|error| bad_json(format!("the body must look like {shape}: {error}")))
 }
 
 #[cfg(test)]

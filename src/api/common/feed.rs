@@ -1,4 +1,4 @@
-//! Unbounded streams of the log or of key changes, as NDJSON or server-sent events.
+//! Unbounded streams of the log or of key changes.
 //!
 //! A stream periodically reports its staleness, and ends with an error when its node has been
 //! partitioned for too long. Otherwise a client would assume that there is nothing new.
@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderValue, header};
+use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_admission::Budget;
 use bitacora_os::lock;
@@ -20,30 +20,14 @@ use futures_util::future::poll_immediate;
 use futures_util::{StreamExt, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use serde::Serialize;
 use tokio::time::Instant;
 
 use super::app::CachedChunk;
 use super::auth::access::Access;
-use super::error::ApiError;
-use super::fields::to_json;
-use super::params::{self, Param, ParamKind, Params};
 use crate::api::App;
-use crate::store::{ErrorCode, KeyChange, Store, StoreError, Subscriber, SubscriptionId};
+use crate::store::{KeyChange, StoreError, Subscriber, SubscriptionId};
 
-/// `max_staleness=` of a stream. A node that is cut off gets no new entries.
-pub(crate) const MAX_STALENESS: Param = Param::new(
-    "max_staleness",
-    ParamKind::Text("Duration", Some("10s")),
-    "A stream ends when the data of the node is older than this.",
-);
 pub(crate) const MAX_STALENESS_DEFAULT: Duration = Duration::from_secs(10);
-/// Header of a stream.
-pub(crate) const RESUME_HEADERS: &[Param] = &[Param::new(
-    "Last-Event-ID",
-    ParamKind::Number(0, u64::MAX, None),
-    "The response starts after this index. Overrides `from`.",
-)];
 /// How often a stream checks the age of the node's data.
 const STALENESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a stream reports its staleness.
@@ -51,52 +35,6 @@ const BOOKMARK_INTERVAL: Duration = Duration::from_secs(5);
 /// A node caches the newest chunk of at most this many feeds.
 const CACHED_FEEDS_MAX: usize = 16;
 const CACHED_CHUNK_MAX_BYTES: usize = 512 << 10;
-
-/// The format of the lines.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Framing {
-    Ndjson,
-    ServerSentEvents,
-}
-
-impl Framing {
-    /// The format that the client accepts.
-    pub(crate) fn from_accept(headers: &HeaderMap) -> Self {
-        if params::accepts(headers, "text/event-stream") {
-            Self::ServerSentEvents
-        } else {
-            Self::Ndjson
-        }
-    }
-
-    /// A line that is no entry of the log. `id` is the index after which a browser continues.
-    pub(crate) fn event_frame(
-        self,
-        name: &str,
-        id: Option<Index>,
-        data: &impl Serialize,
-    ) -> String {
-        let data = to_json(data);
-        match (self, id) {
-            (Self::Ndjson, _) => format!("{data}\n"),
-            (Self::ServerSentEvents, None) => format!("event: {name}\ndata: {data}\n\n"),
-            (Self::ServerSentEvents, Some(id)) => {
-                format!("event: {name}\nid: {id}\ndata: {data}\n\n")
-            }
-        }
-    }
-
-    pub(crate) fn error_frame(self, error: StoreError) -> Frame<Bytes> {
-        Frame::data(self.event_frame("error", None, &ApiError::from(error).into_inline()).into())
-    }
-
-    pub(crate) const fn content_type(self) -> HeaderValue {
-        HeaderValue::from_static(match self {
-            Self::Ndjson => "application/x-ndjson",
-            Self::ServerSentEvents => "text/event-stream",
-        })
-    }
-}
 
 /// Output that is produced lazily as the client reads it.
 pub(crate) type Chunks = Box<dyn Iterator<Item = Bytes> + Send>;
@@ -222,32 +160,12 @@ pub(crate) fn hold_changes(
     }
 }
 
-/// The last index up to which the only subscription has no unread changes. `None` while this node
-/// is behind its client, which may have seen later entries at another node.
-pub(crate) fn read_upto(store: &Store, subscriber: &Subscriber) -> Option<Index> {
-    subscriber.position(0).filter(|position| *position <= store.next_index())?.previous()
-}
-
-/// Takes [`MAX_STALENESS`].
-pub(crate) fn take_max_staleness(params: &mut Params) -> Result<Duration, ApiError> {
-    Ok(params.duration(MAX_STALENESS.name)?.unwrap_or(MAX_STALENESS_DEFAULT))
-}
-
 /// Waits until this node's data is older than `max`, for a client that waits for changes.
 pub(crate) async fn wait_until_stale(app: &App, max: Duration) {
     let started = Instant::now();
     while app.store.staleness().unwrap_or_else(|| started.elapsed()) <= max {
         tokio::time::sleep(STALENESS_CHECK_INTERVAL).await;
     }
-}
-
-/// The index after `Last-Event-ID`, which a client sends when it reconnects to an event stream.
-pub(crate) fn resume_index(headers: &HeaderMap) -> Result<Option<Index>, ApiError> {
-    let Some(last) = headers.get("last-event-id") else { return Ok(None) };
-    let index = last.to_str().ok().and_then(|last| last.parse().ok());
-    let invalid =
-        || ApiError::new(ErrorCode::BadParameter, "Last-Event-ID must be the index of an entry");
-    index.map(|index| Some(Index::new(index).next())).ok_or_else(invalid)
 }
 
 /// The client pulls one chunk at a time. A slow client holds the memory of one chunk.

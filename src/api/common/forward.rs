@@ -110,6 +110,19 @@ pub(crate) enum Served<T> {
     Forwarded(Response),
 }
 
+impl<T> Served<T> {
+    /// Converts the result of this node.
+    pub(crate) fn try_map<U>(
+        self,
+        convert: impl FnOnce(T) -> Result<U, ApiError>,
+    ) -> Result<Served<U>, ApiError> {
+        match self {
+            Self::Local(own) => convert(own).map(Served::Local),
+            Self::Forwarded(response) => Ok(Served::Forwarded(response)),
+        }
+    }
+}
+
 /// Serves a request on this node if it leads, otherwise forwards it to the leader.
 pub(crate) async fn serve_or_forward<T, F>(
     app: &App,

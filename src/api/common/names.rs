@@ -5,8 +5,6 @@ use bitacora_telemetry::traces;
 
 /// Path prefix of all keys.
 pub(crate) const KV_PREFIX: &str = "/v1/kv/";
-/// Path prefix of the histories of keys.
-pub(crate) const HISTORY_PREFIX: &str = "/v1/history/";
 
 /// Path prefix of etcd's API.
 pub(crate) const ETCD_PREFIX: &str = "/v3/";
@@ -27,8 +25,6 @@ pub(crate) const WRITES_PREFIX: &str = "/v1/writes/";
 /// The id that a client gives to a write, so that it can send the write again.
 pub(crate) const IDEMPOTENCY_KEY_HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// How the client wants its response.
-pub(crate) const PREFER: HeaderName = HeaderName::from_static("prefer");
 /// The trace that the client's request belongs to.
 pub(crate) const TRACEPARENT: HeaderName = HeaderName::from_static(traces::TRACEPARENT);
 

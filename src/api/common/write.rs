@@ -9,7 +9,6 @@ use futures_util::TryFutureExt;
 use tokio::time::Instant;
 
 use super::error::ApiError;
-use super::on_drop::OnDrop;
 use super::proposals;
 use super::route::{self, Retry, Routing};
 use crate::api::App;
@@ -25,11 +24,14 @@ pub(crate) async fn submit(
     (command, bytes): (&Command, usize),
     options: &WriteOptions,
     redirect: Option<&Uri>,
+    meter: &mut WriteMeter,
 ) -> Result<Receipt, ApiError> {
+    meter.set_submitted();
     let id = if let Command::Idempotent { id, .. } = command { Some(id) } else { None };
     let routing = Routing::new(options.deadline, &options.budget, bytes);
     let retry = if id.is_some() { Retry::IdempotentWrite } else { routing.retry };
     let written = propose(app, command, options, &Routing { redirect, retry, ..routing }).await;
+    meter.set_result(&written);
     let written = written.map_err(|error| error.with_status_link(id));
     written.inspect_err(|error| log_failure(app, command, error.code()))
 }
@@ -66,38 +68,42 @@ fn log_failure(app: &App, command: &Command, code: ErrorCode) {
     app.store.log_event(&Event::WriteFailed { command, code: code.as_str(), lacks_confirmations });
 }
 
-/// Starts timing a write. The closure counts its result. If the closure is dropped, the client has
-/// disconnected before the response, and the outcome counts as unknown.
-pub(crate) fn start_outcome_recorder(
-    app: &App,
+/// Counts and times a write when it is dropped. A write that was never submitted counts as invalid.
+pub(crate) struct WriteMeter {
+    app: App,
     op: WriteOp,
     trace: Option<TraceContext>,
-) -> impl FnOnce(Result<Receipt, ApiError>) -> Result<Receipt, ApiError> {
-    let started = Instant::now();
-    let abandoned = OnDrop::new(move || {
-        app.metrics.api.writes.increment(op, WriteResult::Unknown);
-        app.metrics.api.write_duration.observe(op, started.elapsed());
-    });
-    move |written| {
-        abandoned.disarm();
-        let result = written.as_ref().map_or_else(result_label, |_| WriteResult::Ok);
-        app.metrics.api.writes.increment(op, result);
-        let exemplar = app.traces.exemplar(trace);
-        app.metrics.api.write_duration.observe_with_exemplar(op, started.elapsed(), exemplar);
-        written
+    started: Instant,
+    result: WriteResult,
+}
+
+impl WriteMeter {
+    pub(crate) fn start(app: &App, op: WriteOp, trace: Option<TraceContext>) -> Self {
+        Self { app: app.clone(), op, trace, started: Instant::now(), result: WriteResult::Invalid }
+    }
+
+    /// From now on, the outcome is unknown if the client disconnects.
+    pub(crate) fn set_submitted(&mut self) {
+        self.result = WriteResult::Unknown;
+    }
+
+    pub(crate) fn set_result<T>(&mut self, result: &Result<T, ApiError>) {
+        self.result = result.as_ref().map_or_else(result_label, |_| WriteResult::Ok);
+    }
+}
+
+impl Drop for WriteMeter {
+    fn drop(&mut self) {
+        let (metrics, exemplar) = (&self.app.metrics.api, self.app.traces.exemplar(self.trace));
+        metrics.writes.increment(self.op, self.result);
+        metrics.write_duration.observe_with_exemplar(self.op, self.started.elapsed(), exemplar);
     }
 }
 
 fn result_label(error: &ApiError) -> WriteResult {
     use ErrorCode::{
-        BadAcks, BadFault, BadJson, BadKey, BadParameter, BadPeerMessage, BadRequest, BodyTimeout,
-        BodyTooLarge, ChangeInProgress, ChangeRefused, Compacted, CrossOrigin, DiskFull,
-        FaultsDisabled, IdempotencyKeyReused, Internal, KeyNotFound, KeyTooLarge, LeaseNotFound,
-        LockHeld, LogTrimmed, MemberNotFound, MethodNotAllowed, NoLeader, NoQuorum, NotAnObject,
-        NotFollower, NotLeader, NotReady, NotUpgraded, Overloaded, PermissionDenied,
-        PreconditionFailed, RouteNotFound, ShuttingDown, StateFull, Timeout, TlsRequired,
-        TokenExists, TokenNotFound, TxnFailed, Unauthenticated, UnknownHost, UnsupportedEncoding,
-        ValueTooLarge, WriteCancelled, WriteNotFound, WrongCluster, WrongNode,
+        DiskFull, NoLeader, NoQuorum, NotLeader, NotReady, NotUpgraded, Overloaded,
+        PreconditionFailed, ShuttingDown, StateFull, Timeout, TxnFailed, WriteCancelled,
     };
     match error.code() {
         PreconditionFailed | TxnFailed | WriteCancelled => WriteResult::Rejected,
@@ -105,17 +111,11 @@ fn result_label(error: &ApiError) -> WriteResult {
         NoLeader | NotReady | NotUpgraded => WriteResult::NoLeader,
         NoQuorum => WriteResult::NoQuorum,
         Overloaded | ShuttingDown | DiskFull | StateFull => WriteResult::Overloaded,
-        Internal => WriteResult::Internal,
         Timeout => match error.write_outcome() {
             Some(WriteOutcome::Applied) => WriteResult::Timeout,
             _ => WriteResult::Unknown,
         },
-        BadAcks | BadFault | BadJson | BadKey | BadParameter | BadPeerMessage | BadRequest
-        | UnsupportedEncoding | BodyTimeout | BodyTooLarge | ChangeInProgress | ChangeRefused
-        | Compacted | CrossOrigin | FaultsDisabled | KeyNotFound | KeyTooLarge | LeaseNotFound
-        | LockHeld | LogTrimmed | MethodNotAllowed | MemberNotFound | RouteNotFound
-        | PermissionDenied | NotAnObject | NotFollower | IdempotencyKeyReused | TlsRequired
-        | TokenExists | Unauthenticated | TokenNotFound | UnknownHost | ValueTooLarge
-        | WriteNotFound | WrongCluster | WrongNode => WriteResult::Invalid,
+        code if code.status() >= 500 => WriteResult::Internal,
+        _ => WriteResult::Invalid,
     }
 }

@@ -181,7 +181,7 @@ impl Call {
         command: &Command,
     ) -> Result<(Written, HeaderMap), Status> {
         let Self { app, trace, deadline, .. } = self;
-        let count = write::start_outcome_recorder(app, op, *trace);
+        let mut meter = write::WriteMeter::start(app, op, *trace);
         let (budget, principal) = (self.budget.clone(), self.access.principal());
         let options = WriteOptions {
             budget,
@@ -192,7 +192,8 @@ impl Call {
             deadline: *deadline,
         };
         let Receipt { position, outcome, revision, previous_revision, .. } =
-            count(write::submit(app, (command, self.body.len()), &options, None).await)?;
+            write::submit(app, (command, self.body.len()), &options, None, &mut meter).await?;
+        drop(meter);
         if app.store.next_index() <= position.index {
             // An etcd member applies a write before it responds, so clients expect it in the
             // watches and serializable reads of this node. A node that lags gives up soon.

@@ -15,6 +15,7 @@ use super::budget;
 use super::call::{Call, header};
 use super::encoding::Encoding;
 use super::errors::{AUTH_NOT_ENABLED, BAD_PASSWORD, NO_LEADER, UNKNOWN_OPTION, UNKNOWN_SERVICE};
+use super::method::Method;
 use super::proto::alarm_member::AlarmType;
 use super::proto::alarm_request::AlarmAction;
 use super::proto::health_check_response::ServingStatus;
@@ -30,7 +31,7 @@ use crate::api::App;
 use crate::api::common::auth::access::{Permission, unauthenticated_error};
 use crate::api::common::auth::bearer;
 use crate::api::common::error::ApiError;
-use crate::api::common::{body, read, readiness, receipt};
+use crate::api::common::{body, read, readiness};
 use crate::store::{Consistency, ErrorCode, SpaceLevel, Store, StoreError};
 
 /// The etcd release whose API this is. Clients choose features by it: Kubernetes trusts the
@@ -191,8 +192,7 @@ pub(super) async fn authenticate(app: App, request: Request) -> Result<Response,
         Err(error) => return Err(error.into()),
     }
     let header = Some(header(&app, app.store.revision().0));
-    Ok(receipt::ok_response(
-        encoding.encode(&AuthenticateResponse { header, token: password }),
-        encoding.content_type(),
-    ))
+    Reply::new(AuthenticateResponse { header, token: password })
+        .into_response(&app, Method::Authenticate, encoding)
+        .await
 }

@@ -159,8 +159,11 @@ impl<'a> Waiter<'a> {
         };
         let routing =
             Routing { retry: Retry::IdempotentWrite, ..Routing::new(deadline, budget, 0) };
-        let count = write::start_outcome_recorder(app, WriteOp::Write, *trace);
-        count(Box::pin(write::propose(app, &put, &options, &routing)).await)
+        let mut meter = write::WriteMeter::start(app, WriteOp::Write, *trace);
+        meter.set_submitted();
+        let written = Box::pin(write::propose(app, &put, &options, &routing)).await;
+        meter.set_result(&written);
+        written
     }
 
     /// Waits until the key that was set at `set_at` holds the lock, or the call must end.

@@ -4,7 +4,7 @@
 //! They use the same handlers as the English routes. Only this file of the API has Spanish texts.
 
 use axum::Json;
-use axum::extract::{Request, State};
+use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -15,10 +15,10 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::data::put::{self, WriteEndpoint};
+use super::data::put;
 use crate::api::App;
 use crate::api::common::error::ApiError;
-use crate::api::common::params::{self, Params};
+use crate::api::http::extract::{Follower, WriteRequest};
 use crate::store::{Acks, ErrorCode, Event, Role};
 
 pub(crate) const PATHS: [&str; 2] = ["/escribir", "/replicar"];
@@ -40,48 +40,50 @@ pub(crate) struct LegacyError {
     lider: Option<String>,
 }
 
-/// `POST /escribir`: responds like the legacy program's leader and followers.
-pub(crate) async fn write(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    // Without a known leader the request continues, and fails with the legacy error "not enough
-    // confirmations".
-    let status = app.store.status();
-    if status.role != Role::Leader && status.leader.is_some() {
-        app.store.log_event(&Event::NotLeader(status.leader().map(Into::into)));
-        // With `ES_LIDER` the body is exactly the legacy program's, and the terminal names the
-        // leader.
-        let leader =
-            status.leader().filter(|_| app.config.telemetry.language == LogLanguage::English);
-        let lider = leader.map(|it| app.auth.client_url(&it.client_url));
-        let body = Json(LegacyError { error: NOT_LEADER_MESSAGE, lider });
-        return Ok((StatusCode::FORBIDDEN, body).into_response());
+/// A follower refuses the request, as in the legacy program.
+pub(crate) struct Leader;
+
+impl FromRequestParts<App> for Leader {
+    type Rejection = (StatusCode, Json<LegacyError>);
+
+    async fn from_request_parts(_: &mut Parts, app: &App) -> Result<Self, Self::Rejection> {
+        // Without a known leader the request continues, and fails with the legacy error "not enough
+        // confirmations".
+        let status = app.store.status();
+        if status.role != Role::Leader && status.leader.is_some() {
+            app.store.log_event(&Event::NotLeader(status.leader().map(Into::into)));
+            // With `ES_LIDER` the body is exactly the legacy program's, and the terminal names the
+            // leader.
+            let leader =
+                status.leader().filter(|_| app.config.telemetry.language == LogLanguage::English);
+            let lider = leader.map(|it| app.auth.client_url(&it.client_url));
+            let body = Json(LegacyError { error: NOT_LEADER_MESSAGE, lider });
+            return Err((StatusCode::FORBIDDEN, body));
+        }
+        Ok(Self)
     }
-    let confirmations = app.config.legacy_min_acks;
-    let acks = confirmations.map(|followers| Acks::Followers(u64::from(followers)));
-    let kind = WriteEndpoint { acks, may_forward: Some(false), ..WriteEndpoint::default() };
-    write_body(&app, kind, request, "Datos escritos y replicados exitosamente.").await
+}
+
+/// `POST /escribir`.
+pub(crate) async fn write(
+    _: Leader,
+    mut write: WriteRequest,
+) -> Result<Json<LegacySuccess>, ApiError> {
+    if let Some(followers) = write.context.app.config.legacy_min_acks {
+        write.options.acks = Some(Acks::Followers(followers.into()));
+    }
+    write.context.may_forward = false;
+    write.submit(Command::put_all(parse_body(&write.body)?)).await?;
+    Ok(Json(LegacySuccess { success: "Datos escritos y replicados exitosamente." }))
 }
 
 /// `POST /replicar`: `POST /replicate` with the legacy program's responses.
 pub(crate) async fn replicate(
-    State(app): State<App>,
-    request: Request,
-) -> Result<Response, ApiError> {
-    let kind = WriteEndpoint::on_follower(&app)?;
-    write_body(&app, kind, request, "Datos replicados exitosamente.").await
-}
-
-async fn write_body(
-    app: &App,
-    kind: WriteEndpoint,
-    request: Request,
-    success: &'static str,
-) -> Result<Response, ApiError> {
-    let build = |head: &Parts, body, _: &mut Params| {
-        params::refuse_precondition(&head.headers)?;
-        parse_body(&body).map(Command::put_all)
-    };
-    put::perform_write(app, kind, request, build).await?;
-    Ok(Json(LegacySuccess { success }).into_response())
+    follower: Follower,
+    mut write: WriteRequest,
+) -> Result<Json<LegacySuccess>, ApiError> {
+    write.replicate(follower, Command::put_all(parse_body(&write.body)?)).await?;
+    Ok(Json(LegacySuccess { success: "Datos replicados exitosamente." }))
 }
 
 /// The legacy program accepts any JSON.

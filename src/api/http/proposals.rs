@@ -19,10 +19,10 @@ use super::peers;
 use crate::api::App;
 use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
-use crate::api::common::params::Params;
 use crate::api::common::proposals::messages::{self, Write, WriteResult};
 use crate::api::common::route::Routing;
 use crate::api::common::{body, write};
+use crate::api::http::params::Params;
 use crate::store::{ErrorCode, Receipt, WriteOptions};
 
 /// The memory of a write while it waits, without its command.

@@ -5,7 +5,7 @@ use axum::response::{IntoResponse, Response};
 use bitacora_types::NodeUrl;
 
 use crate::api::App;
-use crate::api::common::params;
+use crate::api::http::params;
 
 /// The whole page, with its script and its style.
 const INDEX_HTML: &str = include_str!("web_ui/index.html");

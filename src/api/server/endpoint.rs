@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 
 use crate::api::App;
 use crate::api::common::auth::access::Permission;
-use crate::api::common::params::{IDEMPOTENCY_KEY, PREFER, Param, WRITE};
+use crate::api::http::params::{IDEMPOTENCY_KEY, PREFER, Param, WRITE};
 use crate::store::ErrorCode;
 
 pub(super) const JSON: &str = "application/json";

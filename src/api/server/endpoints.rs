@@ -20,11 +20,12 @@ use crate::api::common::auth::access::Access;
 use crate::api::common::auth::access::Permission::{
     Admin, AnyKey, Authenticated, Metrics, Public, ReadAllKeys, WriteAnyKey,
 };
-use crate::api::common::feed;
 use crate::api::common::names::PROPOSE_PATH;
-use crate::api::common::params::{self, IDEMPOTENCY_KEY, KEY_WRITE_HEADERS, WRITE};
 use crate::api::http::admin::{activity, backup, cluster, doctor, faults, health, members, tokens};
-use crate::api::http::data::{get, history, leases, locks, log, put, txn, watch, write_status};
+use crate::api::http::data::{
+    framing, get, history, leases, locks, log, put, txn, watch, write_status,
+};
+use crate::api::http::params::{self, IDEMPOTENCY_KEY, KEY_WRITE_HEADERS, WRITE};
 use crate::api::http::{legacy, web_ui};
 use crate::api::{App, etcd};
 use crate::store::ErrorCode::{
@@ -149,7 +150,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     get("/v1/watch", AnyKey, handler!(watch::watch), "The changes of keys, as they happen")
         .class(LongLived)
         .query(watch::WATCH_PARAMS)
-        .headers(feed::RESUME_HEADERS)
+        .headers(framing::RESUME_HEADERS)
         .responses(&[(200, NDJSON, "Changes"), (200, EVENT_STREAM, "Changes")])
         .response_headers(&["Bitacora-Staleness-Ms", "Cache-Control", "X-Accel-Buffering"])
         .errors(&[KEY_ERRORS, &[BadParameter, Compacted, NotReady, ShuttingDown, Internal]]),
@@ -203,7 +204,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     get("/v1/log", ReadAllKeys, handler!(log::log), "The entries of the log in order")
         .class(LongLived)
         .query(log::LOG_PARAMS)
-        .headers(feed::RESUME_HEADERS)
+        .headers(framing::RESUME_HEADERS)
         .responses(&[(200, NDJSON, "LogLine"), (200, EVENT_STREAM, "LogLine")])
         .response_headers(&[
             "Bitacora-Staleness-Ms",
@@ -241,7 +242,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .responses(&[(200, JSON, "Leases")])
     .errors(&[LEADER_ERRORS]),
     get("/v1/leases/{lease}", AnyKey, handler!(leases::get), "A lease with its keys")
-        .query(leases::LEADER_READ_PARAMS)
+        .query(params::LEADER_READ)
         .responses(&[(200, JSON, "Lease")])
         .errors(&[LEADER_ERRORS, &[LeaseNotFound]]),
     delete(
@@ -261,7 +262,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Keeps a lease alive",
     )
     .class(Critical)
-    .query(leases::LEADER_READ_PARAMS)
+    .query(params::LEADER_READ)
     .responses(&[(200, JSON, "Lease")])
     .errors(&[LEADER_ERRORS, &[LeaseNotFound]]),
     post(
@@ -287,7 +288,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         handler!(locks::get_queue),
         "The clients that hold a lock or wait for it",
     )
-    .query(leases::LEADER_READ_PARAMS)
+    .query(params::LEADER_READ)
     .responses(&[(200, JSON, "LockQueue")])
     .errors(&[LEADER_ERRORS, KEY_ERRORS, &[TxnFailed]]),
     // The cluster.
@@ -362,7 +363,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     )
     .responses(&[(200, JSON, "Token")]),
     get("/v1/tokens", Admin, handler!(tokens::list), "The tokens")
-        .query(leases::LEADER_READ_PARAMS)
+        .query(params::LEADER_READ)
         .responses(&[(200, JSON, "Tokens")])
         .errors(&[LEADER_ERRORS]),
     post("/v1/tokens", Admin, handler!(tokens::create), "Creates a token, and shows it once")
@@ -371,11 +372,11 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .responses(&[(200, JSON, "CreatedToken")])
         .errors(&[LEADER_ERRORS, WRITE_ERRORS, JSON_ERRORS, &[ChangeRefused, TokenExists]]),
     delete("/v1/tokens/{name}", Admin, handler!(tokens::revoke), "Revokes a token immediately")
-        .query(leases::LEADER_READ_PARAMS)
+        .query(params::LEADER_READ)
         .responses(&[(200, JSON, "RevokedToken")])
         .errors(&[LEADER_ERRORS, WRITE_ERRORS, &[TokenNotFound]]),
     post("/v1/tokens/{name}/renew", Admin, handler!(tokens::renew), "Extends the life of a token")
-        .query(leases::LEADER_READ_PARAMS)
+        .query(params::LEADER_READ)
         .optional_body(&[(JSON, "Renewal")])
         .responses(&[(200, JSON, "RenewedToken")])
         .errors(&[LEADER_ERRORS, WRITE_ERRORS, JSON_ERRORS, &[TokenNotFound]]),
@@ -385,7 +386,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         handler!(tokens::rotate),
         "Replaces a token; the old one stays valid for a grace period",
     )
-    .query(leases::LEADER_READ_PARAMS)
+    .query(params::LEADER_READ)
     .optional_body(&[(JSON, "Rotation")])
     .responses(&[(200, JSON, "CreatedToken")])
     .errors(&[LEADER_ERRORS, WRITE_ERRORS, JSON_ERRORS, &[ChangeRefused, TokenNotFound]]),

@@ -1,8 +1,8 @@
 //! `GET /openapi.json`: describes the HTTP API as an OpenAPI 3.1 document, built from the table of
 //! endpoints.
 //!
-//! utoipa and aide derive such a document from the types of handlers. These handlers take whole
-//! requests and write most responses by hand, so everything would have to be described here anyway.
+//! utoipa and aide derive such a document from the types of handlers. Here the table also drives
+//! permissions and admission, so it is needed anyway.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,8 @@ use super::endpoint::{EVENT_STREAM, Endpoint, NDJSON, RequestBodySpec};
 use super::schemas;
 use crate::api::common::auth::access::Permission;
 use crate::api::common::json_schema::ref_to;
-use crate::api::common::params::{Param, ParamKind, TRACEPARENT};
 use crate::api::http::legacy;
+use crate::api::http::params::{Param, ParamKind, TRACEPARENT};
 use crate::store::ErrorCode;
 
 const PROBLEM: RequestBodySpec = ("application/problem+json", "Problem");

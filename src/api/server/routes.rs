@@ -36,6 +36,7 @@ use crate::api::common::on_drop::OnDrop;
 use crate::api::common::request_trace::RequestTrace;
 use crate::api::common::{body, forward, params};
 use crate::api::http::admin::faults;
+use crate::api::http::extract::KnownParams;
 use crate::api::http::{legacy, peers, proposals};
 use crate::api::{App, etcd};
 use crate::store::ErrorCode;
@@ -103,10 +104,16 @@ where
 
 fn router(app: App) -> Router {
     let mut router = Router::new();
-    for Endpoint { method, path, permission, class, handler, .. } in ENDPOINTS {
+    for Endpoint { method, path, permission, class, handler, query, .. } in ENDPOINTS {
+        let handler = move |mut request: Request, app| {
+            if request.uri().query().is_some() {
+                request.extensions_mut().insert(KnownParams(query));
+            }
+            handler(request, app)
+        };
         // `*`: a key and a call may contain slashes.
         let pattern = path.replace("{key}", "{*key}").replace("{call}", "{*call}");
-        let endpoint = |path| on(*method, route(path, (*permission, Some(*class)), *handler));
+        let endpoint = |path| on(*method, route(path, (*permission, Some(*class)), handler));
         router = router.route(&pattern, endpoint(path));
         // Without a key, a write learns that the key is missing, and `GET` lists all keys.
         let is_key_write = *path == "/v1/kv/{key}" && *method != MethodFilter::GET;

@@ -19,9 +19,9 @@ use super::cluster::{self, member_role};
 use super::doctor::{self, MEMBER_TIMEOUT};
 use crate::api::App;
 use crate::api::common::error::ApiError;
-use crate::api::common::fields::to_json;
 use crate::api::common::forward;
-use crate::api::common::receipt::{self, rounded_ms};
+use crate::api::common::receipt::rounded_ms;
+use crate::api::http::response;
 use crate::api::http::web_ui;
 use crate::store::{Ack, LogSync, Member, StoreError, VoteRecord, VoterAck, WriteTimeline};
 
@@ -33,8 +33,8 @@ const CACHE_TTL: Duration = Duration::from_millis(250);
 const CACHE_LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// `GET /v1/node/activity`.
-pub(crate) async fn node_activity(State(app): State<App>) -> Response {
-    receipt::json_response(to_json(&local_activity(&app)))
+pub(crate) async fn node_activity(State(app): State<App>) -> axum::Json<Activity> {
+    axum::Json(local_activity(&app))
 }
 
 fn local_activity(app: &App) -> Activity {
@@ -89,7 +89,7 @@ pub(crate) async fn cluster_activity(State(app): State<App>) -> Result<Response,
     let mut cache = cache.map_err(|_| StoreError::Overloaded { what })?;
     if let Some((_, text)) = cache.as_ref().filter(|(cached_at, _)| cached_at.elapsed() < CACHE_TTL)
     {
-        return Ok(receipt::json_response(text.clone()));
+        return Ok(response::json_response(text.clone()));
     }
     // In a task: if the client disconnects, the next one must not query all members again.
     let (tasks, (sender, receiver)) = (app.tasks.clone(), oneshot::channel());
@@ -105,7 +105,7 @@ pub(crate) async fn cluster_activity(State(app): State<App>) -> Result<Response,
         let _ = sender.send(text);
         Ok::<(), serde_json::Error>(())
     });
-    Ok(receipt::json_response(receiver.await.map_err(|_| StoreError::ShuttingDown)?))
+    Ok(response::json_response(receiver.await.map_err(|_| StoreError::ShuttingDown)?))
 }
 
 async fn member_activity(app: &App, member: &Member) -> MemberActivity {

@@ -4,33 +4,26 @@
 //! before the request.
 
 use axum::body::Body;
-use axum::extract::State;
-use axum::http::{HeaderValue, header, request::Parts};
+use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_types::Index;
-use tokio::time::Instant;
 
-use crate::api::App;
-use crate::api::common::auth::access::Access;
-use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::names::INDEX;
-use crate::api::common::params::{self, Param, Params};
 use crate::api::common::read;
 use crate::api::common::transfer::{Transfer, send_verified};
+use crate::api::http::extract::Context;
+use crate::api::http::params::{self, Param};
 use crate::store::Consistency;
 
 /// Parameters of `GET /v1/backup`.
 pub(crate) const BACKUP_PARAMS: &[Param] = &[params::CONSISTENCY, params::TIMEOUT];
 
 /// `GET /v1/backup`.
-pub(crate) async fn backup(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
-    let mut params = Params::parse(&head.uri)?;
+pub(crate) async fn backup(context: Context) -> Result<Response, ApiError> {
+    let Context { app, access, budget, mut params, deadline, .. } = context;
     let consistency = params.consistency()?;
-    let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
-    params.refuse_unknown(BACKUP_PARAMS)?;
-    let access = Access::from_extensions(&app, &head.extensions);
-    let transfer = Transfer::admit(&app, &access, &request_budget(&head.extensions)).await?;
+    let transfer = Transfer::admit(&app, &access, &budget).await?;
     if consistency != Consistency::Stale {
         app.store.check_undisputed()?;
         read::barrier(&app, &access, Consistency::Linearizable, deadline).await?;

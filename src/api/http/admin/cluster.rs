@@ -4,17 +4,16 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::request::Parts;
-use axum::response::{IntoResponse, Response};
 use bitacora_api::{Cluster, ClusterMember, DiskStatus, Heartbeat};
 use bitacora_types::{Index, whole_ms};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value as Json};
-use tokio::time::Instant;
 
 use crate::api::common::error::ApiError;
-use crate::api::common::forward;
-use crate::api::common::params::{self, Param, Params};
+use crate::api::common::forward::{self, Served};
+use crate::api::http::extract::Context;
+use crate::api::http::params::{self, Param};
 use crate::api::{App, FaultInjector};
 use crate::store::{ClusterHealth, Member, MemberStatus, Role, SpaceLevel, Status};
 
@@ -108,16 +107,15 @@ pub(crate) async fn heartbeat(State(app): State<App>) -> axum::Json<Heartbeat> {
 
 /// `GET /v1/cluster`: all members as the leader sees them, or as this
 /// node sees them if no leader responds.
-pub(crate) async fn cluster(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
-    let mut params = Params::parse(&head.uri)?;
-    let timeout = params.timeout(LEADER_TIMEOUT)?;
-    let may_forward = params.flag("forward", true)?;
-    params.refuse_unknown(CLUSTER_PARAMS)?;
-    let deadline = Instant::now() + timeout;
+pub(crate) async fn cluster(
+    State(app): State<App>,
+    head: Parts,
+) -> Result<Served<axum::Json<Cluster>>, ApiError> {
+    let Context { head, deadline, may_forward, .. } = Context::new(&app, head, LEADER_TIMEOUT)?;
     if let Some(view) = forward::get_from_leader(&app, &head, deadline, may_forward).await {
-        return Ok(view);
+        return Ok(Served::Forwarded(view));
     }
-    Ok(axum::Json(local_view(&app)).into_response())
+    Ok(Served::Local(axum::Json(local_view(&app))))
 }
 
 /// The members as this node sees them.

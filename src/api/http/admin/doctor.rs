@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::{HeaderMap, Method, request::Parts};
-use axum::response::{IntoResponse, Response};
 use bitacora_api::{DiagnosedMember, Diagnosis, ExpiringToken, Options, Report, Security};
 use bitacora_peer::{HttpRequest, HttpResponse};
 use bitacora_security::keyring::{Expiries, Keyring};
@@ -20,8 +19,9 @@ use tokio::time::Instant;
 
 use super::cluster::member_role;
 use crate::api::common::error::ApiError;
-use crate::api::common::forward;
-use crate::api::common::params::{self, Param, Params};
+use crate::api::common::forward::{self, Served};
+use crate::api::http::extract::Context;
+use crate::api::http::params::{self, Param};
 use crate::api::{App, FaultInjector};
 use crate::store::doctor::{self, MemberReport};
 use crate::store::{Member, MemberStatus, SpaceLevel, StateView, Token};
@@ -132,20 +132,20 @@ fn security(app: &App) -> Security {
 
 /// `GET /v1/cluster/doctor`: findings about all members. The leader responds, because it knows
 /// more. Without a leader, this node responds with what it can find out.
-pub(crate) async fn doctor(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
-    let mut params = Params::parse(&head.uri)?;
-    let deadline = Instant::now() + params.timeout(DOCTOR_TIMEOUT)?;
-    let may_forward = params.flag("forward", true)?;
-    params.refuse_unknown(DOCTOR_PARAMS)?;
+pub(crate) async fn doctor(
+    State(app): State<App>,
+    head: Parts,
+) -> Result<Served<axum::Json<Diagnosis>>, ApiError> {
+    let Context { head, deadline, may_forward, .. } = Context::new(&app, head, DOCTOR_TIMEOUT)?;
     // The time that is left must be enough to query the members from this node.
     let remaining = deadline.saturating_duration_since(Instant::now());
     let forward_deadline =
         deadline.checked_sub(MEMBER_TIMEOUT.min(remaining / 2)).unwrap_or(deadline);
     if let Some(view) = forward::get_from_leader(&app, &head, forward_deadline, may_forward).await {
-        return Ok(view);
+        return Ok(Served::Forwarded(view));
     }
     let remaining = deadline.saturating_duration_since(Instant::now());
-    Ok(axum::Json(diagnose_cluster(&app, remaining).await).into_response())
+    Ok(Served::Local(axum::Json(diagnose_cluster(&app, remaining).await)))
 }
 
 /// Queries all members. An unresponsive one takes at most three quarters of the time, so that the

@@ -5,7 +5,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Request, State};
+use axum::Json;
+use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use bitacora_api::{Fault, FaultList, NewFault};
 use bitacora_faults::{
@@ -23,12 +24,12 @@ use bitacora_types::{parse_duration, whole_ms};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::api::common::body;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::to_json;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::names::FORWARDED_BY;
-use crate::api::common::params::{self, Param, ParamKind, Params};
+use crate::api::http::extract::{Context, WithBody, parse_json_object};
+use crate::api::http::params::{self, Param, ParamKind};
 use crate::api::{App, FaultInjector};
 use crate::store::{ErrorCode, Member, WriteOutcome};
 
@@ -93,15 +94,15 @@ fn injector(app: &App) -> Result<&FaultInjector, ApiError> {
     })
 }
 
-/// Reads a request. If it names another member, that member serves it. Otherwise returns the body.
-async fn route(app: &App, request: Request) -> Result<Served<Bytes>, ApiError> {
-    let (head, incoming) = request.into_parts();
-    let mut params = Params::parse(&head.uri)?;
+/// If the request names another member, returns the response of that member.
+async fn forward_to_member(
+    context: &mut Context,
+    body: Bytes,
+) -> Result<Option<Response>, ApiError> {
+    let Context { app, head, params, deadline, .. } = context;
+    injector(app)?;
     let name = params.text("node")?.filter(|name| name != app.node_info.name.as_str());
-    let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
-    params.refuse_unknown(FAULT_PARAMS)?;
-    let body = body::read(incoming, &head, app, deadline).await?;
-    let Some(name) = name else { return Ok(Served::Local(body)) };
+    let Some(name) = name else { return Ok(None) };
     let members = app.store.status().members;
     // A node that has lost its disk is a voter under its old id, and runs as a learner.
     let named = members.iter().filter(|member| member.name.as_str() == name);
@@ -110,52 +111,53 @@ async fn route(app: &App, request: Request) -> Result<Served<Bytes>, ApiError> {
         return Err(ApiError::new(ErrorCode::MemberNotFound, detail));
     };
     let remaining = deadline.saturating_duration_since(Instant::now());
-    let response = forward::send_to_member(app, member, (head.method, PATH, body), remaining).await;
+    let response =
+        forward::send_to_member(app, member, (head.method.clone(), PATH, body), remaining).await;
     let response = response.map_err(|error| {
         let is_unsent = matches!(error, PeerError::Unreachable(_));
         let outcome = if is_unsent { WriteOutcome::NotApplied } else { WriteOutcome::Unknown };
         let detail = format!("{name} does not respond: {error}; check that it is running");
         ApiError::new(ErrorCode::Timeout, detail).with_outcome(outcome)
     })?;
-    Ok(Served::Forwarded(forward::relay_response(response)))
+    Ok(Some(forward::relay_response(response)))
 }
 
 /// `GET /v1/faults`: the active faults.
-pub(crate) async fn list(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    let injector = injector(&app)?;
-    if let Served::Forwarded(response) = route(&app, request).await? {
-        return Ok(response);
+pub(crate) async fn list(mut context: Context) -> Result<Served<Json<FaultList>>, ApiError> {
+    if let Some(response) = forward_to_member(&mut context, Bytes::new()).await? {
+        return Ok(Served::Forwarded(response));
     }
+    let (app, injector) = (&context.app, injector(&context.app)?);
     let (name, active) = (app.node_info.name.to_string(), injector.active_faults());
-    Ok(axum::Json(FaultList { node: name, injected: None, healed: None, active }).into_response())
+    Ok(Served::Local(Json(FaultList { node: name, injected: None, healed: None, active })))
 }
 
 /// `DELETE /v1/faults`: ends all faults.
-pub(crate) async fn heal(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    let injector = injector(&app)?;
-    if let Served::Forwarded(response) = route(&app, request).await? {
-        return Ok(response);
+pub(crate) async fn heal(mut context: Context) -> Result<Served<Json<FaultList>>, ApiError> {
+    if let Some(response) = forward_to_member(&mut context, Bytes::new()).await? {
+        return Ok(Served::Forwarded(response));
     }
+    let (app, injector) = (&context.app, injector(&context.app)?);
     let healed: Vec<_> = injector.faults.clear().iter().map(to_fault_json).collect();
     tracing::warn!(event = "faults_ended", healed = %to_json(&healed), "injected faults have ended");
     let name = app.node_info.name.to_string();
-    Ok(axum::Json(FaultList {
+    Ok(Served::Local(Json(FaultList {
         node: name,
         injected: None,
         healed: Some(healed),
         active: Vec::new(),
-    })
-    .into_response())
+    })))
 }
 
 /// `POST /v1/faults`: starts a fault.
-pub(crate) async fn inject(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    let injector = injector(&app)?;
-    let body = match route(&app, request).await? {
-        Served::Local(body) => body,
-        Served::Forwarded(response) => return Ok(response),
-    };
-    let body = body::parse_json_object(&body, r#"{"kind":"disconnect","for":"10s"}"#)?;
+pub(crate) async fn inject(
+    WithBody(mut context, body): WithBody,
+) -> Result<Served<Json<FaultList>>, ApiError> {
+    if let Some(response) = forward_to_member(&mut context, body.clone()).await? {
+        return Ok(Served::Forwarded(response));
+    }
+    let (app, injector) = (&context.app, injector(&context.app)?);
+    let body = parse_json_object(&body, r#"{"kind":"disconnect","for":"10s"}"#)?;
     let mut peers = app.store.status().members.to_vec();
     peers.retain(|member| member.name != app.node_info.name);
     let (effect, fault_duration) = parse_fault(&body, &peers)?;
@@ -163,10 +165,14 @@ pub(crate) async fn inject(State(app): State<App>, request: Request) -> Result<R
         to_fault_json(&ActiveFault { effect: effect.clone(), remaining: fault_duration });
     tracing::warn!(event = "fault_begins", fault = %to_json(&injected), "injecting a fault");
     injector.metrics.start.set_unix_ms(injector.clock.wall_unix_ms());
-    start_fault(&app, injector, effect, fault_duration);
+    start_fault(app, injector, effect, fault_duration);
     let (name, active) = (app.node_info.name.to_string(), injector.active_faults());
-    Ok(axum::Json(FaultList { node: name, injected: Some(injected), healed: None, active })
-        .into_response())
+    Ok(Served::Local(Json(FaultList {
+        node: name,
+        injected: Some(injected),
+        healed: None,
+        active,
+    })))
 }
 
 /// Starts a fault. A task pauses or crashes the process if the fault is one of these.
@@ -324,7 +330,7 @@ fn duration(
 #[cfg(test)]
 mod tests {
     use bitacora_types::{NodeUrl, RaftId};
-    use serde_json::{Value as Json, json};
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -339,11 +345,11 @@ mod tests {
         })
     }
 
-    fn read(body: Json) -> Result<(Effect, Duration), ApiError> {
+    fn read(body: Value) -> Result<(Effect, Duration), ApiError> {
         parse_fault(&serde_json::from_value(body).unwrap(), &[member(2), member(3)])
     }
 
-    fn problems(body: Json) -> String {
+    fn problems(body: Value) -> String {
         let error = read(body).unwrap_err();
         assert_eq!(error.code(), ErrorCode::BadFault);
         error.detail().to_owned()

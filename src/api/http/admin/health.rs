@@ -13,7 +13,8 @@ use crate::api::App;
 use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::read;
-use crate::api::common::{params, readiness};
+use crate::api::common::readiness;
+use crate::api::http::params;
 
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

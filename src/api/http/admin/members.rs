@@ -2,23 +2,23 @@
 
 use std::time::Duration;
 
-use axum::extract::{Path, Request, State};
-use axum::http::request::Parts;
+use axum::Json;
+use axum::extract::{FromRequest, Request};
 use axum::response::{IntoResponse, Response};
 use bitacora_api::{Plan, Replacement, Transfer, TransferRequest};
-use bitacora_types::{Index, NodeName};
+use bitacora_types::{NodeName, RaftId};
 use bytes::Bytes;
-use tokio::time::Instant;
 
 use crate::api::App;
-use crate::api::common::auth::access::Access;
-use crate::api::common::body;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::membership::{self, ChangeMode};
-use crate::api::common::params::{self, Param, ParamKind, Params};
 use crate::api::common::plan;
-use crate::store::{ChangePlan, ErrorCode, MembershipChange, StoreError};
+use crate::api::http::extract::{
+    Context, PathParam, WithBody, parse_json_object, parse_optional_json,
+};
+use crate::api::http::params::{self, Param, ParamKind};
+use crate::store::{ErrorCode, MembershipChange, Status, StoreError};
 
 /// Default `timeout=` of a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,157 +30,107 @@ pub(crate) const CHANGE_PARAMS: &[Param] = &[
     params::FORWARD,
 ];
 
-/// What a handler gets if the path names a member.
-type MemberPath = (State<App>, Path<String>, Request);
+/// A request that changes the members or the leader.
+pub(crate) struct ChangeRequest {
+    context: Context,
+    body: Bytes,
+    mode: ChangeMode,
+}
 
-/// The query parameters of a change.
-#[derive(Debug, Clone, Copy)]
-struct ChangeParams {
-    is_dry_run: bool,
-    is_forced: bool,
-    may_forward: bool,
-    deadline: Instant,
+impl FromRequest<App> for ChangeRequest {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, app: &App) -> Result<Self, ApiError> {
+        let why = "not possible for a change of the members or the leader. If a response is lost, \
+                   GET /v1/cluster shows whether the change was made";
+        params::refuse_idempotency_key(request.headers(), why)?;
+        let WithBody(mut context, body) = WithBody::read(request, app, CHANGE_TIMEOUT).await?;
+        let mode = ChangeMode {
+            is_dry_run: context.params.flag("dry_run", false)?,
+            is_forced: context.params.flag("force", false)?,
+        };
+        Ok(Self { context, body, mode })
+    }
+}
+
+impl ChangeRequest {
+    async fn submit(self, change: MembershipChange) -> Result<Served<Json<Plan>>, ApiError> {
+        let Self { context, body, mode } = self;
+        let request = (&context.to_forward(body), &context.access);
+        let served = membership::change(&context.app, request, &change, mode).await?;
+        served.try_map(|(plan, index)| {
+            Ok(Json(plan::to_json(&plan, mode.is_dry_run, mode.is_forced, index)))
+        })
+    }
 }
 
 /// `DELETE /v1/cluster/members/{name}`.
 pub(crate) async fn remove(
-    (State(app), Path(name), request): MemberPath,
-) -> Result<Response, ApiError> {
-    let build = |_: &Bytes| Ok(MembershipChange::Remove { name: name.parse()? });
-    change(&app, request, build).await
+    PathParam(name): PathParam<NodeName>,
+    request: ChangeRequest,
+) -> Result<Served<Json<Plan>>, ApiError> {
+    request.submit(MembershipChange::Remove { name }).await
 }
 
 /// `POST /v1/cluster/members/{name}/promote`.
 pub(crate) async fn promote(
-    (State(app), Path(name), request): MemberPath,
-) -> Result<Response, ApiError> {
-    let build = |_: &Bytes| Ok(MembershipChange::Promote { name: name.parse()? });
-    change(&app, request, build).await
+    PathParam(name): PathParam<NodeName>,
+    request: ChangeRequest,
+) -> Result<Served<Json<Plan>>, ApiError> {
+    request.submit(MembershipChange::Promote { name }).await
 }
 
-/// `POST /v1/cluster/members/{name}/replace` with `{"with":"node4"}`.
+/// `POST /v1/cluster/members/{name}/replace`.
 pub(crate) async fn replace(
-    (State(app), Path(name), request): MemberPath,
-) -> Result<Response, ApiError> {
-    let build = |body: &Bytes| {
-        let Replacement { with } = body::parse_json_object(body, r#"{"with":"node4"}"#)?;
-        Ok(MembershipChange::Replace { old: name.parse()?, new: with.parse()? })
-    };
-    change(&app, request, build).await
+    PathParam(name): PathParam<NodeName>,
+    request: ChangeRequest,
+) -> Result<Served<Json<Plan>>, ApiError> {
+    let Replacement { with } = parse_json_object(&request.body, r#"{"with":"node4"}"#)?;
+    request.submit(MembershipChange::Replace { old: name, new: with.parse()? }).await
 }
 
-/// `POST /v1/cluster/transfer`, with `{"to":"node2"}` or without a body.
+/// `POST /v1/cluster/transfer`.
 pub(crate) async fn transfer_leadership(
-    State(app): State<App>,
-    request: Request,
+    ChangeRequest { context, body, mode }: ChangeRequest,
 ) -> Result<Response, ApiError> {
-    let app = &app;
-    let (head, options, body) = read_request(app, request).await?;
-    let to = if body.is_empty() {
-        TransferRequest::default()
-    } else {
-        body::parse_json_object(&body, r#"{"to":"node2"}"#)?
-    };
-    let to: Option<NodeName> = to.to.map(|name| name.parse()).transpose()?;
-    if let Served::Forwarded(response) = route(app, &head, &body, options).await? {
+    let TransferRequest { to } = parse_optional_json(&body, r#"{"to":"node2"}"#)?;
+    let to: Option<NodeName> = to.map(|name| name.parse()).transpose()?;
+    let (app, request) = (&context.app, context.to_forward(body));
+    if let Served::Forwarded(response) = forward::forward_unless_leader(app, &request).await? {
         return Ok(response);
     }
-    let status = app.store.status();
-    let from = app.node_info.name.clone();
-    let target = match &to {
-        None => None,
-        Some(to) => {
-            let mut named = status.members.iter().filter(|member| member.name == *to).peekable();
-            if named.peek().is_none() {
-                let names: Vec<_> = status.members.iter().map(|m| m.name.as_str()).collect();
-                let names = names.join(", ");
-                let detail = format!("there is no member called {to}; the members are {names}");
-                return Err(ApiError::new(ErrorCode::MemberNotFound, detail));
-            }
-            let Some(member) = named.find(|member| member.is_voter) else {
-                let detail = format!(
-                    "{to} is a learner and cannot lead; run bitacora cluster promote {to} first"
-                );
-                return Err(ApiError::new(ErrorCode::ChangeRefused, detail));
-            };
-            Some(member.node)
-        }
-    };
-    if options.is_dry_run {
+    let target = to.as_ref().map(|to| find_voter(&app.store.status(), to)).transpose()?;
+    if mode.is_dry_run {
         let plan = app.store.plan_leadership_transfer(target).map_err(|_| StoreError::NoLeader)?;
-        return Ok(plan_response(&plan, options, None).into_response());
+        return Ok(Json(plan::to_json(&plan, true, mode.is_forced, None)).into_response());
     }
-    if to.as_ref() == Some(&from) {
-        return Ok(transfer_response(&from, &from, status.term.get()).into_response());
-    }
-    let next = membership::transfer_leadership(app, target, options.deadline).await?;
-    Ok(transfer_response(&from, &next, app.store.status().term.get()).into_response())
-}
-
-fn transfer_response(from: &NodeName, to: &NodeName, term: u64) -> axum::Json<Transfer> {
-    let change = format!("{to} leads");
-    axum::Json(Transfer {
-        change,
+    let leader = match to {
+        Some(to) if to == app.node_info.name => to,
+        _ => membership::transfer_leadership(app, target, context.deadline).await?,
+    };
+    let transfer = Transfer {
+        change: format!("{leader} leads"),
         dry_run: false,
         done: true,
-        from: from.to_string(),
-        leader: to.to_string(),
-        term,
-    })
-}
-
-async fn change(
-    app: &App,
-    request: Request,
-    build: impl FnOnce(&Bytes) -> Result<MembershipChange, ApiError>,
-) -> Result<Response, ApiError> {
-    let (head, options, body) = read_request(app, request).await?;
-    let change = build(&body)?;
-    let access = Access::from_extensions(app, &head.extensions);
-    let request = forward::Request::new(&head, body, options.deadline, options.may_forward);
-    let mode = ChangeMode { is_dry_run: options.is_dry_run, is_forced: options.is_forced };
-    Ok(match membership::change(app, (&request, &access), &change, mode).await? {
-        Served::Local((plan, index)) => plan_response(&plan, options, index).into_response(),
-        Served::Forwarded(response) => response,
-    })
-}
-
-/// Parses the query of a change and reads its body.
-async fn read_request(
-    app: &App,
-    request: Request,
-) -> Result<(Parts, ChangeParams, Bytes), ApiError> {
-    let (head, incoming) = request.into_parts();
-    let why = "not possible for a change of the members or the leader. If a response is lost, GET \
-               /v1/cluster shows whether the change was made";
-    params::refuse_idempotency_key(&head.headers, why)?;
-    let mut params = Params::parse(&head.uri)?;
-    let options = ChangeParams {
-        deadline: Instant::now() + params.timeout(CHANGE_TIMEOUT)?,
-        is_dry_run: params.flag("dry_run", false)?,
-        is_forced: params.flag("force", false)?,
-        may_forward: params.flag("forward", true)?,
+        from: app.node_info.name.to_string(),
+        leader: leader.to_string(),
+        term: app.store.status().term.get(),
     };
-    params.refuse_unknown(CHANGE_PARAMS)?;
-    let body = body::read(incoming, &head, app, options.deadline).await?;
-    Ok((head, options, body))
+    Ok(Json(transfer).into_response())
 }
 
-/// Forwards the request if another node leads.
-async fn route(
-    app: &App,
-    head: &Parts,
-    body: &Bytes,
-    options: ChangeParams,
-) -> Result<Served<()>, ApiError> {
-    let routed = forward::Request::new(head, body.clone(), options.deadline, options.may_forward);
-    forward::forward_unless_leader(app, &routed).await
-}
-
-fn plan_response(
-    plan: &ChangePlan,
-    options: ChangeParams,
-    done: Option<Index>,
-) -> axum::Json<Plan> {
-    axum::Json(plan::to_json(plan, options.is_dry_run, options.is_forced, done))
+fn find_voter(status: &Status, to: &NodeName) -> Result<RaftId, ApiError> {
+    let mut named = status.members.iter().filter(|member| member.name == *to).peekable();
+    if named.peek().is_none() {
+        let names: Vec<_> = status.members.iter().map(|m| m.name.as_str()).collect();
+        let names = names.join(", ");
+        let detail = format!("there is no member called {to}; the members are {names}");
+        return Err(ApiError::new(ErrorCode::MemberNotFound, detail));
+    }
+    let Some(member) = named.find(|member| member.is_voter) else {
+        let detail =
+            format!("{to} is a learner and cannot lead; run bitacora cluster promote {to} first");
+        return Err(ApiError::new(ErrorCode::ChangeRefused, detail));
+    };
+    Ok(member.node)
 }

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use axum::extract::{Request, State};
-use axum::http::request::Parts;
-use axum::response::Response;
+use axum::Json;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bitacora_api::{
@@ -14,28 +12,21 @@ use bitacora_security::token::TokenText;
 use bitacora_state::command::{Command, NewToken, Outcome, TokenChange, TokenOutcome};
 use bitacora_types::{Prefix, Rights, TokenId, TokenName, parse_duration, whole_ms};
 use bytes::Bytes;
-use percent_encoding::percent_decode_str;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use tokio::time::Instant;
 
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
-use crate::api::common::fields::to_json;
 use crate::api::common::forward::{self, Served};
-use crate::api::common::params::{self, Params};
-use crate::api::common::{body, receipt};
-use crate::api::http::data::leases;
-use crate::api::http::data::put;
-use crate::store::{ErrorCode, Store, StoreError, Token, WriteOptions};
+use crate::api::http::extract::{
+    Context, PathParam, WithBody, parse_json_object, parse_optional_json,
+};
+use crate::api::http::params::{self};
+use crate::store::{ErrorCode, Store, StoreError, Token};
 
 /// The default lifetime of a token.
 const TTL_DEFAULT: Duration = Duration::from_hours(90 * 24);
 /// The default time for which a token stays valid after its rotation.
 const GRACE_DEFAULT: Duration = Duration::from_hours(24);
-/// Path prefix of the tokens.
-const TOKENS_PREFIX: &str = "/v1/tokens/";
 
 fn parse_prefix(prefix: TokenPrefix) -> Result<Prefix, ApiError> {
     match prefix {
@@ -57,33 +48,25 @@ fn prefix_json(prefix: &Prefix) -> TokenPrefix {
 }
 
 /// `POST /v1/tokens`. Only the leader knows the time on which a majority agrees.
-pub(crate) async fn create(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    let app = &app;
-    let (head, body) = request.into_parts();
+pub(crate) async fn create(
+    WithBody(mut context, body): WithBody,
+) -> Result<Served<Json<CreatedToken>>, ApiError> {
+    let options = context.write_options()?;
+    let Context { app, head, .. } = &context;
     params::refuse_precondition(&head.headers)?;
     let why = "not possible here: a token is shown only once. If the response is lost, revoke the \
                token and create it again";
     params::refuse_idempotency_key(&head.headers, why)?;
-    let mut params = Params::parse(&head.uri)?;
-    let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
-    let (acks, may_forward) = (params.acks()?, params.flag("forward", true)?);
-    params.refuse_unknown(params::WRITE)?;
-    let body = body::read(body, &head, app, deadline).await?;
     let (new, text) = build(app, &body)?;
     let command = Command::Token(TokenChange::Create(new.clone()));
-    let options = WriteOptions { acks, ..put::write_options(app, &head, deadline) };
-    let routed = forward::Request::new(&head, body, deadline, may_forward);
-    let done = match forward::serve_or_forward(app, &routed, || app.store.write(&command, &options))
-        .await?
-    {
-        Served::Local(done) => done,
-        Served::Forwarded(response) => return Ok(response),
-    };
-    let Outcome::Token(outcome) = done.outcome else {
-        return Err(ApiError::new(ErrorCode::Internal, "the token has an unexpected outcome"));
-    };
-    check_outcome(outcome, &new.name)?;
-    Ok(receipt::json_response(to_json(&created(&new, &text, done.position.index.get()))))
+    let write = || app.store.write(&command, &options);
+    forward::serve_or_forward(app, &context.to_forward(body), write).await?.try_map(|done| {
+        let Outcome::Token(outcome) = done.outcome else {
+            return Err(ApiError::new(ErrorCode::Internal, "the token has an unexpected outcome"));
+        };
+        check_outcome(outcome, &new.name)?;
+        Ok(Json(created(&new, &text, done.position.index.get())))
+    })
 }
 
 fn check_outcome(outcome: TokenOutcome, name: &TokenName) -> Result<(), ApiError> {
@@ -110,7 +93,7 @@ fn created(new: &NewToken, text: &TokenText, index: u64) -> CreatedToken {
 fn build(app: &App, body: &Bytes) -> Result<(NewToken, TokenText), ApiError> {
     let example = "{\"name\":\"ci\",\"write\":[\"app/\"]}";
     let api::NewToken { name, read, write, metrics, admin, ttl } =
-        body::parse_json_object(body, example)?;
+        parse_json_object(body, example)?;
     let prefixes = |written: Vec<TokenPrefix>| -> Result<Vec<Prefix>, ApiError> {
         written.into_iter().map(parse_prefix).collect()
     };
@@ -165,18 +148,17 @@ fn to_token_json(token: &Token) -> api::Token {
 }
 
 /// `GET /v1/tokens`.
-pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
-    let find = |()| {
-        let tokens = app.store.tokens();
-        Ok(Tokens { tokens: tokens.iter().map(|token| to_token_json(token)).collect() })
+pub(crate) async fn list(context: Context) -> Result<Served<Json<Tokens>>, ApiError> {
+    let find = |store: &Store| {
+        Ok(Tokens { tokens: store.tokens().iter().map(|it| to_token_json(it)).collect() })
     };
-    leases::serve_on_leader(&app, &head, leases::LEADER_READ_PARAMS, |_| Ok(()), find).await
+    context.read_on_leader(find).await
 }
 
 /// `GET /v1/token`.
-pub(crate) async fn current_token(State(app): State<App>, head: Parts) -> Response {
+pub(crate) async fn current_token(access: Access) -> Json<api::Token> {
     let admin = api::Token { admin: true, ..api::Token::default() };
-    let document = match Access::from_extensions(&app, &head.extensions) {
+    Json(match access {
         Access::Token(_, token) => to_token_json(&token),
         Access::Admin(_) => api::Token { name: Some(TokenName::admin().to_string()), ..admin },
         Access::Certificate(name) => {
@@ -185,107 +167,76 @@ pub(crate) async fn current_token(State(app): State<App>, head: Parts) -> Respon
             api::Token { expires_ms: None, ..describe(name.as_str(), &rights, 0) }
         }
         Access::AuthDisabled | Access::Anonymous | Access::Node(_) => admin,
-    };
-    receipt::json_response(to_json(&document))
+    })
 }
 
 /// `DELETE /v1/tokens/{name}`.
-pub(crate) async fn revoke(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    let request = ChangeRequest::read(&app, request).await?;
-    let plan = || {
-        app.store.newest_token(&request.name)?;
-        Ok((TokenChange::Revoke { name: request.name.clone() }, ()))
+pub(crate) async fn revoke(
+    PathParam(name): PathParam<TokenName>,
+    request: WithBody,
+) -> Result<Served<Json<RevokedToken>>, ApiError> {
+    let plan = |store: &Store| {
+        store.newest_token(&name)?;
+        Ok((TokenChange::Revoke { name: name.clone() }, ()))
     };
-    request
-        .serve(&app, plan, |(), index| RevokedToken { name: request.name.to_string(), index })
-        .await
+    let served = change(request, &name, plan).await?;
+    served.try_map(|((), index)| Ok(Json(RevokedToken { name: name.to_string(), index })))
 }
 
 /// `POST /v1/tokens/{name}/renew`.
-pub(crate) async fn renew(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    let request = ChangeRequest::read(&app, request).await?;
-    let Renewal { ttl } = request.parse_body()?;
+pub(crate) async fn renew(
+    PathParam(name): PathParam<TokenName>,
+    request: WithBody,
+) -> Result<Served<Json<RenewedToken>>, ApiError> {
+    let Renewal { ttl } = parse_optional_json(&request.1, r#"{"ttl":"30d"}"#)?;
     let ttl_ms = parse_ttl_ms(ttl)?;
-    let plan = || {
-        let (id, token) = app.store.newest_token(&request.name)?;
-        let expiry = app.store.token_expiry(ttl_ms.unwrap_or(token.expiry.ttl_ms));
+    let plan = |store: &Store| {
+        let (id, token) = store.newest_token(&name)?;
+        let expiry = store.token_expiry(ttl_ms.unwrap_or(token.expiry.ttl_ms));
         let details = to_token_json(&Token { expiry, ..Token::clone(&token) });
         Ok((TokenChange::Renew { id, expiry }, details))
     };
-    request.serve(&app, plan, |details, index| RenewedToken { details, index }).await
+    let served = change(request, &name, plan).await?;
+    served.try_map(|(details, index)| Ok(Json(RenewedToken { details, index })))
 }
 
 /// `POST /v1/tokens/{name}/rotate`.
-pub(crate) async fn rotate(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    let request = ChangeRequest::read(&app, request).await?;
-    let Rotation { ttl, grace } = request.parse_body()?;
+pub(crate) async fn rotate(
+    PathParam(name): PathParam<TokenName>,
+    request: WithBody,
+) -> Result<Served<Json<CreatedToken>>, ApiError> {
+    let Rotation { ttl, grace } = parse_optional_json(&request.1, r#"{"ttl":"30d"}"#)?;
     let ttl_ms = parse_ttl_ms(ttl)?;
     let grace = grace.map_or(Ok(GRACE_DEFAULT), |grace| parse_duration(&grace))?;
-    let plan = || {
-        let (old, token) = app.store.newest_token(&request.name)?;
+    let plan = |store: &Store| {
+        let (old, token) = store.newest_token(&name)?;
         let ttl_ms = ttl_ms.unwrap_or(token.expiry.ttl_ms);
-        let (new, text) = generate(&app.store, token.name.clone(), token.rights.clone(), ttl_ms)?;
-        let old_expiry = app.store.token_expiry(whole_ms(grace));
+        let (new, text) = generate(store, token.name.clone(), token.rights.clone(), ttl_ms)?;
+        let old_expiry = store.token_expiry(whole_ms(grace));
         Ok((TokenChange::Rotate { old, old_expiry, new: Box::new(new.clone()) }, (new, text)))
     };
-    request.serve(&app, plan, |(new, text), index| created(&new, &text, index)).await
+    let served = change(request, &name, plan).await?;
+    served.try_map(|((new, text), index)| Ok(Json(created(&new, &text, index))))
 }
 
-/// A request that changes the token whose name is in its path.
-struct ChangeRequest {
-    head: Parts,
-    body: Bytes,
-    name: TokenName,
-    deadline: Instant,
-    may_forward: bool,
-}
-
-impl ChangeRequest {
-    async fn read(app: &App, request: Request) -> Result<Self, ApiError> {
-        let (head, body) = request.into_parts();
-        let mut segments = head.uri.path().trim_start_matches(TOKENS_PREFIX).split('/');
-        let name = percent_decode_str(segments.next().unwrap_or_default());
-        let name = name.decode_utf8_lossy().parse()?;
-        let why = "not possible here: if the response is lost, GET /v1/tokens shows whether \
-                       the token has changed";
-        params::refuse_idempotency_key(&head.headers, why)?;
-        let mut params = Params::parse(&head.uri)?;
-        let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
-        let may_forward = params.flag("forward", true)?;
-        params.refuse_unknown(leases::LEADER_READ_PARAMS)?;
-        let body = body::read(body, &head, app, deadline).await?;
-        Ok(Self { head, body, name, deadline, may_forward })
-    }
-
-    /// The body may be empty.
-    fn parse_body<T: DeserializeOwned + Default>(&self) -> Result<T, ApiError> {
-        if self.body.is_empty() {
-            return Ok(T::default());
-        }
-        body::parse_json_object(&self.body, "{\"ttl\":\"30d\"}")
-    }
-
-    /// On the leader, proposes the change that `plan` returns. `respond` also gets its index.
-    async fn serve<T, R: Serialize>(
-        &self,
-        app: &App,
-        plan: impl Fn() -> Result<(TokenChange, T), StoreError>,
-        respond: impl FnOnce(T, u64) -> R,
-    ) -> Result<Response, ApiError> {
-        let Self { head, body, name, deadline, may_forward } = self;
-        let routed = forward::Request::new(head, body.clone(), *deadline, *may_forward);
-        let principal = Access::from_extensions(app, &head.extensions).principal();
-        let change = || async {
-            app.store.confirm_leadership(*deadline).await?;
-            let (change, planned) = plan()?;
-            Ok((app.store.change_token(change, principal.clone(), *deadline).await?, planned))
-        };
-        match forward::serve_or_forward(app, &routed, change).await? {
-            Served::Forwarded(response) => Ok(response),
-            Served::Local(((index, outcome), planned)) => {
-                check_outcome(outcome, name)?;
-                Ok(receipt::json_response(to_json(&respond(planned, index.get()))))
-            }
-        }
-    }
+/// On the leader, proposes the change that `plan` returns. Returns its other result, and the index.
+async fn change<T>(
+    WithBody(context, body): WithBody,
+    name: &TokenName,
+    plan: impl Fn(&Store) -> Result<(TokenChange, T), StoreError>,
+) -> Result<Served<(T, u64)>, ApiError> {
+    let why = "not possible here: if the response is lost, GET /v1/tokens shows whether the token \
+               has changed";
+    let Context { app, head, access, deadline, .. } = &context;
+    params::refuse_idempotency_key(&head.headers, why)?;
+    let propose = || async {
+        app.store.confirm_leadership(*deadline).await?;
+        let (change, planned) = plan(&app.store)?;
+        Ok((app.store.change_token(change, access.principal(), *deadline).await?, planned))
+    };
+    let served = forward::serve_or_forward(app, &context.to_forward(body), propose).await?;
+    served.try_map(|((index, outcome), planned)| {
+        check_outcome(outcome, name)?;
+        Ok((planned, index.get()))
+    })
 }

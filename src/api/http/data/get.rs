@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::State;
-use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_admission::Class;
@@ -18,18 +16,18 @@ use tokio::time::{Instant, timeout};
 
 use super::parse;
 use crate::api::App;
-use crate::api::common::auth::access::Access;
-use crate::api::common::budget::request_budget;
+use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::{self, item, to_json};
-use crate::api::common::names::KV_PREFIX;
 use crate::api::common::on_drop::OnDrop;
-use crate::api::common::params::{
-    self, CONSISTENCY, FORWARD, Param, ParamKind, Params, TIMEOUT, TIMEOUT_MAX,
-};
 use crate::api::common::read::{self, record_read, set_freshness_headers};
 use crate::api::common::request_trace::trace_context;
-use crate::api::common::{feed, receipt, route};
+use crate::api::common::{feed, route};
+use crate::api::http::extract::Context;
+use crate::api::http::params::{
+    self, CONSISTENCY, FORWARD, Param, ParamKind, TIMEOUT, TIMEOUT_MAX,
+};
+use crate::api::http::response;
 use crate::store::{Consistency, ErrorCode, ListPage, ListQuery, ReadOutput, StoreError};
 
 pub(crate) const MAX_STALENESS: Param = Param::new(
@@ -110,17 +108,11 @@ pub(crate) struct ReadOptions {
     pub at: Option<Index>,
     /// Milliseconds since 1970. [`wait_until_fresh`] sets `at` to the index of this time.
     at_unix_ms: Option<u64>,
-    /// The deadline of the client.
-    pub deadline: Instant,
-    /// If false, a follower redirects a read that needs the leader's confirmation.
-    pub may_forward: bool,
 }
 
 impl ReadOptions {
     /// Takes the parameters that all reads have. The handler takes its own ones afterwards.
-    pub(crate) fn parse(app: &App, head: &Parts) -> Result<(Params, Self), ApiError> {
-        let mut params = Params::parse(&head.uri)?;
-        let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
+    pub(crate) fn take(Context { app, params, .. }: &mut Context) -> Result<Self, ApiError> {
         let consistency = params.consistency()?;
         let max_staleness = params.duration("max_staleness")?;
         let min_index = params.number("min_index", 0, u64::MAX)?.map(Index::new);
@@ -136,10 +128,7 @@ impl ReadOptions {
                 Err(_) => (None, Some(parse_past_time(&text, app.store.wall_unix_ms())?)),
             },
         };
-        let may_forward = params.flag("forward", true)?;
-        let options =
-            Self { consistency, max_staleness, min_index, at, at_unix_ms, deadline, may_forward };
-        Ok((params, options))
+        Ok(Self { consistency, max_staleness, min_index, at, at_unix_ms })
     }
 }
 
@@ -168,8 +157,11 @@ struct PageFormat {
 
 /// `GET /v1/kv/{key}`. The headers keep a browser from running a page that somebody has stored, and
 /// pages of other origins from loading a value as a script or an image.
-pub(crate) async fn get(State(app): State<App>, head: Parts) -> Response {
-    let mut response = value(&app, &head).await.into_response();
+pub(crate) async fn get(
+    key: Result<RequestedKeys<Key>, ApiError>,
+    context: Result<Context, ApiError>,
+) -> Response {
+    let mut response = async { value(key?, context?).await }.await.into_response();
     let headers = response.headers_mut();
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
@@ -177,17 +169,15 @@ pub(crate) async fn get(State(app): State<App>, head: Parts) -> Response {
     response
 }
 
-async fn value(app: &App, head: &Parts) -> Result<Response, ApiError> {
-    let started = Instant::now();
-    let access = Access::from_extensions(app, &head.extensions);
-    let key = params::path_key(&head.uri, KV_PREFIX)?.authorize_read(&access)?;
-    let waited = long_poll(app, head, &key).await?;
-    let started = started + waited;
-    let (mut params, options) = ReadOptions::parse(app, head)?;
-    // `long_poll` has read this parameter.
-    params.duration("wait")?;
-    params.refuse_unknown(GET_PARAMS)?;
-    let options = wait_until_fresh(app, head, options).await?;
+async fn value(key: RequestedKeys<Key>, mut context: Context) -> Result<Response, ApiError> {
+    let (key, options) = (key.authorize_read(&context.access)?, ReadOptions::take(&mut context)?);
+    if let Some(max_wait) = context.params.duration("wait")?.filter(|it| !it.is_zero()) {
+        // Boxed: keeps the future of other reads small.
+        let waited = Box::pin(long_poll(&context, &key, max_wait)).await?;
+        context.deadline += waited;
+    }
+    let (started, Context { app, head, .. }) = (Instant::now(), &context);
+    let options = wait_until_fresh(&context, options).await?;
     let read = match options.at {
         None => app.store.get(&key, options.consistency),
         at => {
@@ -207,9 +197,9 @@ async fn value(app: &App, head: &Parts) -> Result<Response, ApiError> {
     let mut response = if params::matches_if_none_match(&head.headers, index) {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        receipt::ok_response(entry.value().to_bytes(), content_type(entry.value()))
+        response::ok_response(entry.value().to_bytes(), content_type(entry.value()))
     };
-    receipt::set_etag(response.headers_mut(), index.get());
+    response::set_etag(response.headers_mut(), index.get());
     set_freshness_headers(response.headers_mut(), &read, options.consistency);
     Ok(response)
 }
@@ -225,18 +215,18 @@ fn content_type(value: &Value) -> HeaderValue {
 /// Waits until this node sees another version of the key than the one that `If-None-Match` names;
 /// without this header, until the key exists. At most for `wait=`. Returns how long that took. Then
 /// the key is read as always, so the response is as fresh as the client asks for.
-async fn long_poll(app: &App, head: &Parts, key: &Key) -> Result<Duration, ApiError> {
-    let max_wait = Params::parse(&head.uri)?.duration("wait")?.unwrap_or_default();
-    if max_wait.is_zero() {
-        return Ok(Duration::ZERO);
-    }
+async fn long_poll(
+    Context { app, head, budget, .. }: &Context,
+    key: &Key,
+    max_wait: Duration,
+) -> Result<Duration, ApiError> {
     if max_wait > TIMEOUT_MAX {
         return Err(params::bad_parameter(
             "wait",
             "must be at most 60s; repeat the request to wait longer",
         ));
     }
-    request_budget(&head.extensions).with_class(Class::LongLived).admit()?;
+    budget.with_class(Class::LongLived).admit()?;
     let (_gauge, started) = (app.metrics.api.log_tails.increment_scoped(), Instant::now());
     let known = params::if_none_match_index(&head.headers);
     let (store, stop) = (&app.store, app.tasks.stop_token());
@@ -272,23 +262,21 @@ async fn long_poll(app: &App, head: &Parts, key: &Key) -> Result<Duration, ApiEr
 }
 
 /// `GET /v1/kv`.
-pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
-    let started = Instant::now();
-    let (mut params, options) = ReadOptions::parse(&app, &head)?;
+pub(crate) async fn list(mut context: Context) -> Result<Response, ApiError> {
+    let (started, options) = (Instant::now(), ReadOptions::take(&mut context)?);
+    let params = &mut context.params;
     let cursor = params.bytes("cursor").unwrap_or_default();
     let prefix_len = params.len_of("prefix");
-    let keys =
-        params.key_range()?.authorize_read(&Access::from_extensions(&app, &head.extensions))?;
+    let keys = params.key_range()?.authorize_read(&context.access)?;
     let keys = keys.intersect(parse::decode_cursor(cursor)?, None);
     let (limit, keys_only) = (params.limit()?, params.flag("keys_only", false)?);
     let has_folders = params.flag("folders", false)?;
-    params.refuse_unknown(LIST_PARAMS)?;
+    let Context { app, head, .. } = &context;
     let is_ndjson = !has_folders && params::accepts(&head.headers, "application/x-ndjson");
-    let ReadOptions { consistency, at, deadline, .. } =
-        wait_until_fresh(&app, &head, options).await?;
+    let ReadOptions { consistency, at, .. } = wait_until_fresh(&context, options).await?;
     let query = ListQuery { keys, limit, folders_after: has_folders.then_some(prefix_len), at };
-    let read = read_page(&app, &head, (query, consistency), deadline).await?;
-    record_read(&app, consistency, ReadResult::Ok, trace_context(&head), started);
+    let read = read_page(&context, query, consistency).await?;
+    record_read(app, consistency, ReadResult::Ok, trace_context(head), started);
     let read = Arc::new(read);
     let revision = read.value.revision;
     let is_unmodified =
@@ -297,7 +285,7 @@ pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response
         StatusCode::NOT_MODIFIED.into_response()
     } else {
         let format = PageFormat { is_ndjson, keys_only, has_folders };
-        list_response(&app, read.clone(), &head, format, deadline).await?
+        list_response(&context, read.clone(), format).await?
     };
     // Weak, because the response also has the last applied index.
     let tag = revision.and_then(|revision| HeaderValue::try_from(format!("W/\"{revision}\"")).ok());
@@ -309,11 +297,9 @@ pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response
 }
 
 async fn list_response(
-    app: &App,
+    Context { app, budget, deadline, .. }: &Context,
     read: Arc<ReadOutput<ListPage>>,
-    head: &Parts,
     format: PageFormat,
-    deadline: Instant,
 ) -> Result<Response, ApiError> {
     let (ndjson, cluster) = (format.is_ndjson, app.store.identity().cluster);
     let lengths =
@@ -328,10 +314,9 @@ async fn list_response(
         }
     };
     let text = if bytes > INLINE_MAX_BYTES {
-        let budget = request_budget(&head.extensions);
         // Writes may replace the values of the page while it waits.
         let _permit = budget.acquire(bytes)?;
-        read::encode_blocking(app, &budget, deadline, move |_, budget| {
+        read::encode_blocking(app, budget, *deadline, move |_, budget| {
             let values = read.value.items.iter().filter(|_| !format.keys_only);
             let _text =
                 budget.acquire(values.map(|it| fields::json_len(it.1.value().as_bytes())).sum())?;
@@ -382,29 +367,25 @@ fn encode_ndjson(read: &ReadOutput<ListPage>, keys_only: bool) -> String {
 
 /// Waits until this node may serve a read. Returns the options with the consistency that it has.
 pub(crate) async fn wait_until_fresh(
-    app: &App,
-    head: &Parts,
+    context: &Context,
     options: ReadOptions,
 ) -> Result<ReadOptions, ApiError> {
+    let app = &context.app;
     // Also if the client disconnects.
     let failed = OnDrop::new(|| {
         app.metrics.api.reads.increment(read::metric_label(options.consistency), ReadResult::Error);
     });
-    let consistency = ensure_fresh(app, head, options).await?;
+    let consistency = ensure_fresh(context, options).await?;
     // The token may have become invalid before this node was up to date.
-    Access::from_extensions(app, &head.extensions).revalidate(app)?;
+    context.access.revalidate(app)?;
     let at = options.at_unix_ms.map(|unix_ms| app.store.index_at(unix_ms)).transpose()?;
     failed.disarm();
     Ok(ReadOptions { consistency, at: at.or(options.at), ..options })
 }
 
 /// A stale read becomes linearizable if the state is too old.
-async fn ensure_fresh(
-    app: &App,
-    head: &Parts,
-    options: ReadOptions,
-) -> Result<Consistency, ApiError> {
-    let ReadOptions { mut consistency, deadline, .. } = options;
+async fn ensure_fresh(context: &Context, options: ReadOptions) -> Result<Consistency, ApiError> {
+    let (app, deadline, mut consistency) = (&context.app, context.deadline, options.consistency);
     if let Some(at) = options.at {
         app.store
             .wait_until_applied(at.max(options.min_index.unwrap_or_default()), deadline)
@@ -421,8 +402,8 @@ async fn ensure_fresh(
         }
         consistency = Consistency::Linearizable;
     }
-    if !options.may_forward {
-        route::require_leader(app, &head.uri, deadline).await?;
+    if !context.may_forward {
+        route::require_leader(app, &context.head.uri, deadline).await?;
     }
     app.store.read_barrier(consistency, deadline).await?;
     wait_for_index(app, options, deadline).await?;
@@ -442,15 +423,13 @@ async fn wait_for_index(
 
 /// Lists keys; on another thread if that may scan many more keys than it returns.
 async fn read_page(
-    app: &App,
-    head: &Parts,
-    (query, consistency): (ListQuery, Consistency),
-    deadline: Instant,
+    Context { app, budget, deadline, .. }: &Context,
+    query: ListQuery,
+    consistency: Consistency,
 ) -> Result<ReadOutput<ListPage>, StoreError> {
     let may_scan = query.at.is_some() || query.folders_after.is_some();
     if !may_scan || query.keys.single_key().is_some() {
         return app.store.list(&query, consistency);
     }
-    let budget = request_budget(&head.extensions);
-    read::run_blocking(app, &budget, deadline, move |store| store.list(&query, consistency)).await?
+    read::run_blocking(app, budget, *deadline, move |store| store.list(&query, consistency)).await?
 }

@@ -1,28 +1,23 @@
 //! Leases: `POST /v1/leases`, `GET /v1/leases`, and `GET`, `DELETE` and
 //! `POST …/keepalive` of a single one.
 
-use axum::extract::{Request, State};
+use axum::Json;
 use axum::http::StatusCode;
-use axum::http::request::Parts;
-use axum::response::{IntoResponse, Response};
+use axum::response::IntoResponse;
 use bitacora_api::{Lease, Leases, NewLease};
 use bitacora_state::command::txn::{TxnOp, TxnOpResult};
 use bitacora_state::command::{Command, Outcome};
 use bitacora_types::{LeaseId, parse_duration, whole_ms};
-use bytes::Bytes;
-use serde::Serialize;
 use tokio::time::Instant;
 
-use super::put::{self, WriteEndpoint};
-use crate::api::App;
-use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
-use crate::api::common::fields::{key_item, to_json};
-use crate::api::common::forward::{self, Served};
+use crate::api::common::fields::key_item;
+use crate::api::common::forward::Served;
 use crate::api::common::names::LEASES_PREFIX;
-use crate::api::common::params::{self, Param, ParamKind, Params};
-use crate::api::common::{body, read, receipt};
-use crate::store::{LeaseReport, StoreError};
+use crate::api::http::extract::{Context, PathParam, WriteRequest, parse_json_object};
+use crate::api::http::params::{self, Param, ParamKind};
+use crate::api::http::response::Written;
+use crate::store::{LeaseReport, Store, StoreError};
 
 /// How many keys of each lease are shown.
 const LISTED_KEYS_MAX: usize = 1000;
@@ -37,125 +32,81 @@ pub(crate) const LIST_PARAMS: &[Param] = &[
     params::TIMEOUT,
     params::FORWARD,
 ];
-/// Parameters of requests that only the leader can serve.
-pub(crate) const LEADER_READ_PARAMS: &[Param] = &[params::TIMEOUT, params::FORWARD];
 
 /// `POST /v1/leases`.
-pub(crate) async fn grant(State(app): State<App>, request: Request) -> Response {
-    let build = |head: &Parts, body: Bytes, _: &mut Params| {
-        params::refuse_precondition(&head.headers)?;
-        let NewLease { ttl, lease } = body::parse_json_object(&body, "{\"ttl\":\"10s\"}")?;
-        let ttl_ms = params::check_ttl(parse_duration(&ttl)?)?;
-        let lease = lease.map(|lease| lease.parse()).transpose()?;
-        Ok(Command::Txn(vec![TxnOp::Grant { lease, ttl_ms }].into()))
-    };
-    write(&app, request, build).await
+pub(crate) async fn grant(mut write: WriteRequest) -> Result<Written, ApiError> {
+    let NewLease { ttl, lease } = parse_json_object(&write.body, r#"{"ttl":"10s"}"#)?;
+    let ttl_ms = params::check_ttl(parse_duration(&ttl)?)?;
+    let lease = lease.map(|lease| lease.parse()).transpose()?;
+    let written = write.submit(Command::Txn(vec![TxnOp::Grant { lease, ttl_ms }].into())).await?;
+    let Some(&TxnOpResult::Granted { lease }) = only_result(&written) else { return Ok(written) };
+    // The first response was lost, and the lease may have expired since then.
+    if written.receipt.is_duplicate && has_ended(write.context, lease).await {
+        return Err(StoreError::NoSuchLease(lease).into());
+    }
+    Ok(Written { lease: Some(lease), is_minimal: false, ..written })
 }
 
 /// `DELETE /v1/leases/{id}`.
-pub(crate) async fn revoke(State(app): State<App>, request: Request) -> Response {
-    let build = |head: &Parts, _: Bytes, _: &mut Params| {
-        params::refuse_precondition(&head.headers)?;
-        Ok(Command::Txn(vec![TxnOp::Revoke { lease: parse_lease_id(head)?, granted: None }].into()))
-    };
-    write(&app, request, build).await
+pub(crate) async fn revoke(
+    PathParam(lease): PathParam<LeaseId>,
+    mut write: WriteRequest,
+) -> Result<Written, ApiError> {
+    let written =
+        write.submit(Command::Txn(vec![TxnOp::Revoke { lease, granted: None }].into())).await?;
+    if let Some(TxnOpResult::Revoked { keys: None }) = only_result(&written) {
+        return Err(StoreError::NoSuchLease(lease).into());
+    }
+    Ok(Written { is_minimal: false, ..written })
 }
 
-/// Performs a write with one op. Its result becomes a part of the receipt.
-async fn write(
-    app: &App,
-    request: Request,
-    build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
-) -> Response {
-    let id = params::path_suffix(request.uri(), LEASES_PREFIX).parse().ok();
-    let (head, body) = request.into_parts();
-    let request = Request::from_parts(head.clone(), body);
-    let done = match put::perform_write(app, WriteEndpoint::default(), request, build).await {
-        Ok(receipt) => receipt,
-        Err(error) => return error.into_response(),
-    };
-    let result = if let Outcome::Txn(txn) = &done.outcome { txn.results.first() } else { None };
-    let missing = match (result, id) {
-        (Some(TxnOpResult::Granted { lease }), _) => {
-            // The first response was lost, and the lease may have expired since then.
-            if !done.is_duplicate || !Box::pin(has_ended(app, head, *lease)).await {
-                return receipt::response_with_lease(&done, &lease.to_string());
-            }
-            *lease
-        }
-        (Some(TxnOpResult::Revoked { keys: None }), Some(id)) => id,
-        _ => return receipt::response(&done, false),
-    };
-    ApiError::from(StoreError::NoSuchLease(missing)).into_response()
+fn only_result(written: &Written) -> Option<&TxnOpResult> {
+    if let Outcome::Txn(txn) = &written.receipt.outcome { txn.results.first() } else { None }
 }
 
-/// Sends a keep-alive for the client of `head`. True if the leader says that the lease has ended.
-async fn has_ended(app: &App, mut head: Parts, lease: LeaseId) -> bool {
-    head.uri = format!("{LEASES_PREFIX}{lease}/keepalive").parse().unwrap_or_default();
-    keep_alive(State(app.clone()), head).await.into_response().status() == StatusCode::NOT_FOUND
-}
-
-fn parse_lease_id(head: &Parts) -> Result<LeaseId, ApiError> {
-    let id = params::path_suffix(&head.uri, LEASES_PREFIX);
-    Ok(id.strip_suffix("/keepalive").unwrap_or(&id).parse()?)
+/// Sends a keep-alive for the client of `context`. True if the leader says that the lease has ended.
+async fn has_ended(mut context: Context, lease: LeaseId) -> bool {
+    context.head.uri = format!("{LEASES_PREFIX}{lease}/keepalive").parse().unwrap_or_default();
+    context.deadline = Instant::now() + context.app.config.limits.request_timeout;
+    context.may_forward = true;
+    keep_alive(PathParam(lease), context).await.into_response().status() == StatusCode::NOT_FOUND
 }
 
 /// `POST /v1/leases/{id}/keepalive`.
-pub(crate) async fn keep_alive(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
-    let id = parse_lease_id(&head)?;
-    let principal = Access::from_extensions(&app, &head.extensions).principal();
-    let keep_alive = |()| app.store.keep_alive(principal.as_ref(), id).map(|it| to_lease_json(&it));
-    serve_on_leader(&app, &head, LEADER_READ_PARAMS, |_| Ok(()), keep_alive).await
+pub(crate) async fn keep_alive(
+    PathParam(id): PathParam<LeaseId>,
+    context: Context,
+) -> Result<Served<Json<Lease>>, ApiError> {
+    let principal = context.access.principal();
+    context
+        .read_on_leader(|store| Ok(to_lease_json(&store.keep_alive(principal.as_ref(), id)?)))
+        .await
 }
 
 /// `GET /v1/leases/{id}`.
-pub(crate) async fn get(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
-    let id = parse_lease_id(&head)?;
-    let access = Access::from_extensions(&app, &head.extensions);
-    let find = |()| {
-        let found = app.store.leases(Some(id), 1, LISTED_KEYS_MAX)?.into_iter().next();
+pub(crate) async fn get(
+    PathParam(id): PathParam<LeaseId>,
+    context: Context,
+) -> Result<Served<Json<Lease>>, ApiError> {
+    let find = |store: &Store| {
+        let found = store.leases(Some(id), 1, LISTED_KEYS_MAX)?.into_iter().next();
         let found = found.filter(|found| found.id == id).ok_or(StoreError::NoSuchLease(id))?;
-        Ok(to_lease_json(&access.authorize_lease(found)?))
+        Ok(to_lease_json(&context.access.authorize_lease(found)?))
     };
-    serve_on_leader(&app, &head, LEADER_READ_PARAMS, |_| Ok(()), find).await
+    context.read_on_leader(find).await
 }
 
 /// `GET /v1/leases`.
-pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
-    let parse_params = |params: &mut Params| {
-        let cursor = params.text("cursor")?.map(|id| id.parse::<LeaseId>()).transpose()?;
-        Ok((cursor, params.limit()?))
-    };
-    let find = |(cursor, limit): (Option<LeaseId>, usize)| {
-        let mut found = app.store.leases(cursor, limit.saturating_add(1), 0)?;
+pub(crate) async fn list(mut context: Context) -> Result<Served<Json<Leases>>, ApiError> {
+    let cursor = context.params.text("cursor")?.map(|id| id.parse()).transpose()?;
+    let limit = context.params.limit()?;
+    let find = |store: &Store| {
+        let mut found = store.leases(cursor, limit.saturating_add(1), 0)?;
         let next = if found.len() > limit { found.pop().map(|it| it.id.to_string()) } else { None };
         let leases: Vec<_> = found.iter().map(to_lease_json).collect();
         Ok(Leases { leases, next_cursor: next })
     };
-    serve_on_leader(&app, &head, LIST_PARAMS, parse_params, find).await
-}
-
-/// Serves a request on the leader, after a majority has confirmed that it still leads.
-pub(crate) async fn serve_on_leader<T: Clone, R: Serialize>(
-    app: &App,
-    head: &Parts,
-    known: &[Param],
-    parse_params: impl FnOnce(&mut Params) -> Result<T, ApiError>,
-    find: impl Fn(T) -> Result<R, StoreError>,
-) -> Result<Response, ApiError> {
-    let mut params = Params::parse(&head.uri)?;
-    let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
-    let may_forward = params.flag("forward", true)?;
-    let parsed = parse_params(&mut params)?;
-    params.refuse_unknown(known)?;
-    let routed = forward::Request::new(head, Bytes::new(), deadline, may_forward);
-    // A keep-alive may come twice.
-    let routed = forward::Request { is_idempotent: true, ..routed };
-    let access = Access::from_extensions(app, &head.extensions);
-    match read::read_or_forward(app, &routed, &access, || find(parsed.clone())).await? {
-        Served::Forwarded(response) => Ok(response),
-        Served::Local(found) => Ok(receipt::json_response(to_json(&found))),
-    }
+    context.read_on_leader(find).await
 }
 
 fn to_lease_json(lease: &LeaseReport) -> Lease {

@@ -3,9 +3,8 @@
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use axum::extract::{Request, State};
-use axum::http::{Uri, request::Parts};
-use axum::response::Response;
+use axum::Json;
+use axum::http::Uri;
 use bitacora_admission::{Budget, Permit};
 use bitacora_api::{LockClient, LockQueue};
 use bitacora_state::command::Command;
@@ -16,23 +15,22 @@ use bitacora_types::{Key, KeyEntry, LeaseId, Right, Value};
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 use tracing::Instrument as _;
 
-use super::leases;
-use super::put::{self, content_type};
+use super::put::content_type;
 use crate::api::App;
-use crate::api::common::auth::access::Access;
+use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
-use crate::api::common::fields::{item, to_json};
+use crate::api::common::fields::item;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::lock::{
     SHUTDOWN_GRACE, acquire_waiter_permit, cleanup_deadline, propose_cleanup, retry_cleanup,
 };
 use crate::api::common::names::{FORWARDED_BY, LOCKS_PREFIX};
 use crate::api::common::on_drop::OnDrop;
-use crate::api::common::params::{self, Param, ParamKind, Params};
-use crate::api::common::{body, read, receipt, route};
+use crate::api::common::{read, route};
+use crate::api::http::extract::{Context, WithBody};
+use crate::api::http::params::{self, Param, ParamKind};
 use crate::store::{
     Consistency, ErrorCode, LockRequest, StoreError, WriteOptions, WriteOutcome, lock_key_range,
 };
@@ -67,16 +65,14 @@ pub(crate) const ACQUIRE_PARAMS: &[Param] = &[
 
 /// `POST /v1/locks/{name}`.
 pub(crate) async fn acquire(
-    State(app): State<App>,
-    request: Request,
-) -> Result<Response, ApiError> {
-    let (head, incoming) = request.into_parts();
-    let (name, access) = (parse_name(&head.uri)?, Access::from_extensions(&app, &head.extensions));
+    name: RequestedKeys<Key>,
+    WithBody(mut context, body): WithBody,
+) -> Result<Served<Json<LockClient>>, ApiError> {
+    let ((name, queue), options) = (parse_name(name)?, context.write_options()?);
+    let Context { app, head, access, mut params, deadline, may_forward, .. } = context;
     // The responses reveal the other clients in the queue.
-    [Right::Write, Right::Read].iter().try_for_each(|right| access.check_keys(*right, &name.1))?;
-    let name = name.0;
+    [Right::Write, Right::Read].iter().try_for_each(|right| access.check_keys(*right, &queue))?;
     params::refuse_precondition(&head.headers)?;
-    let mut params = Params::parse(&head.uri)?;
     let lease = params.text("lease")?.map(|lease| lease.parse()).transpose()?;
     if lease.is_none() {
         let why = "possible only with lease=, a lease of your own from POST /v1/leases: then the \
@@ -85,13 +81,10 @@ pub(crate) async fn acquire(
     }
     let ttl_ms = params.duration("ttl")?.map(params::check_ttl).transpose()?;
     let slots = params.number("slots", 1, SLOTS_MAX)?.unwrap_or(1);
-    let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
-    let may_forward = params.flag("forward", true)?;
-    params.refuse_unknown(ACQUIRE_PARAMS)?;
     if lease.is_some() && ttl_ms.is_some() && !head.headers.contains_key(FORWARDED_BY) {
         return Err(params::bad_parameter("ttl", "use lease or ttl, not both"));
     }
-    let body = check_value(body::read(incoming, &head, &app, deadline).await?)?;
+    let body = check_value(body)?;
     let ttl_ms = ttl_ms.or(lease.is_none().then_some(TTL_DEFAULT_MS));
     let lock_request = LockRequest {
         name,
@@ -101,7 +94,6 @@ pub(crate) async fn acquire(
         slots: usize::try_from(slots).unwrap_or(usize::MAX),
         principal: access.principal(),
     };
-    let options = put::write_options(&app, &head, deadline);
     let permit = acquire_waiter_permit(&options.budget, body.len())?;
     // With the same lease, the next leader finds the client in the queue.
     let with_lease = lease.is_none() && may_forward;
@@ -114,11 +106,11 @@ pub(crate) async fn acquire(
     let cleanup = OnDrop::new(|| {
         if lease.is_none() {
             let cleanup = dequeue(app.clone(), lock_request.lease, options.budget.clone(), permit);
-            app.tasks.spawn("leave-line", OnError::Log, cleanup);
+            app.tasks.spawn("lock-dequeue", OnError::Log, cleanup);
         }
     });
     let response = wait(&app, &routed, &lock_request, &options).await?;
-    if response.status().is_success() {
+    if !matches!(&response, Served::Forwarded(it) if !it.status().is_success()) {
         cleanup.disarm();
     }
     Ok(response)
@@ -131,7 +123,7 @@ async fn wait(
     routed: &forward::Request<'_>,
     lock_request: &LockRequest,
     options: &WriteOptions,
-) -> Result<Response, ApiError> {
+) -> Result<Served<Json<LockClient>>, ApiError> {
     let is_enqueued = AtomicBool::new(false);
     let enqueue_and_wait = async || {
         enqueue(app, lock_request.clone(), options.clone()).await?;
@@ -147,8 +139,7 @@ async fn wait(
         served = forward::serve_or_forward(app, routed, enqueue_and_wait) => served,
     };
     match served {
-        Ok(Served::Forwarded(response)) => Ok(response),
-        Ok(Served::Local(client)) => Ok(receipt::json_response(to_json(&lock_client(&client)))),
+        Ok(served) => served.try_map(|client| Ok(Json(lock_client(&client)))),
         Err(error) => Err(match error.code() {
             ErrorCode::LockHeld if lock_request.ttl_ms.is_none() => {
                 error.with_outcome(WriteOutcome::Applied)
@@ -191,7 +182,7 @@ async fn enqueue(
         }
         Ok::<(), Infallible>(())
     };
-    app.tasks.spawn("stand-in-line", OnError::Log, task.in_current_span());
+    app.tasks.spawn("lock-enqueue", OnError::Log, task.in_current_span());
     let stopping = || StoreError::OutcomeUnknown { reason: "this node is stopping".to_owned() };
     receiver.await.unwrap_or_else(|_| Err(stopping()))
 }
@@ -222,14 +213,12 @@ fn uri_with_lease(lock_request: &LockRequest) -> Uri {
 }
 
 /// `GET /v1/locks/{name}`.
-pub(crate) async fn get_queue(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
-    let (name, below) = parse_name(&head.uri)?;
-    let access = Access::from_extensions(&app, &head.extensions);
+pub(crate) async fn get_queue(
+    name: RequestedKeys<Key>,
+    Context { app, head, access, deadline, may_forward, .. }: Context,
+) -> Result<Json<LockQueue>, ApiError> {
+    let (name, below) = parse_name(name)?;
     access.check_keys(Right::Read, &below)?;
-    let mut params = Params::parse(&head.uri)?;
-    let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
-    let may_forward = params.flag("forward", true)?;
-    params.refuse_unknown(leases::LEADER_READ_PARAMS)?;
     if !may_forward {
         route::require_leader(&app, &head.uri, deadline).await?;
     }
@@ -241,12 +230,12 @@ pub(crate) async fn get_queue(State(app): State<App>, head: Parts) -> Result<Res
     };
     let queue = app.store.lock_queue(name.as_bytes())?;
     let queue = queue.iter().take_while(fits).map(lock_client).collect();
-    Ok(receipt::json_response(to_json(&LockQueue { queue })))
+    Ok(Json(LockQueue { queue }))
 }
 
 /// The name of a lock, and the keys of the clients in its queue.
-fn parse_name(uri: &Uri) -> Result<(Key, KeyRange), ApiError> {
-    let name = params::path_key(uri, LOCKS_PREFIX)?.unchecked_for_command();
+fn parse_name(name: RequestedKeys<Key>) -> Result<(Key, KeyRange), ApiError> {
+    let name = name.unchecked_for_command();
     // Each client adds its lease.
     Key::new(vec![0; name.as_bytes().len().saturating_add(SUFFIX_BYTES).max(1)])?;
     let below = lock_key_range(name.as_bytes());

@@ -5,7 +5,6 @@ use std::fmt::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Request, State};
 use axum::http::HeaderValue;
 use axum::response::Response;
 use bitacora_admission::Budget;
@@ -15,15 +14,15 @@ use bytes::Bytes;
 use http_body::Frame;
 use tokio::time::Instant;
 
+use super::framing::{self, Framing};
 use super::log_entry::entry_json;
 use crate::api::App;
-use crate::api::common::auth::access::Access;
-use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
-use crate::api::common::feed::{self, Chunks, Feed, Framing};
+use crate::api::common::feed::{self, Chunks, Feed};
 use crate::api::common::fields::to_json;
-use crate::api::common::params::{self, Param, ParamKind, Params, TIMEOUT_MAX};
 use crate::api::common::read;
+use crate::api::http::extract::Context;
+use crate::api::http::params::{self, Param, ParamKind, TIMEOUT_MAX};
 use crate::store::{
     EntryKind, LogEntry, LogPage, Store, StoreError, Subscriber, SubscriptionId, Topic,
 };
@@ -54,24 +53,21 @@ pub(crate) const LOG_PARAMS: &[Param] = &[
         ParamKind::Text("Text", None),
         "Only writes of keys that begin with this.",
     ),
-    feed::MAX_STALENESS,
+    framing::MAX_STALENESS,
 ];
 
 /// `GET /v1/log`.
-pub(crate) async fn log(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    let mut params = Params::parse(request.uri())?;
+pub(crate) async fn log(context: Context) -> Result<Response, ApiError> {
+    let Context { app, head, access, budget, mut params, .. } = context;
     let from = params.number("from", 0, u64::MAX)?.map(Index::new);
     let last = params.number("last", 0, u64::MAX)?;
     let limit = params.limit()?;
     let follow = params.flag("follow", false)?;
     let keys = params.bytes("prefix").map(KeyRange::prefix);
-    let max_staleness = feed::take_max_staleness(&mut params)?;
-    params.refuse_unknown(LOG_PARAMS)?;
-    let access = Access::from_extensions(&app, request.extensions());
-    let framing = Framing::from_accept(request.headers());
-    let from = feed::resume_index(request.headers())?.or(from);
+    let max_staleness = framing::take_max_staleness(&mut params)?;
+    let framing = Framing::from_accept(&head.headers);
+    let from = framing::resume_index(&head.headers)?.or(from);
     let from = from.or_else(|| app.store.log_tail_start(last?));
-    let budget = request_budget(request.extensions());
     let staleness = app.store.staleness();
     let name = format!("log {keys:?} {framing:?}");
     let encoder = Arc::new(PageEncoder { keys, framing });
@@ -192,7 +188,7 @@ impl Feed for LogFeed {
 
     fn bookmark(&self, subscriber: &Subscriber, age: Option<Duration>) -> Option<Bytes> {
         let age = age.filter(|_| self.encoder.framing == Framing::ServerSentEvents)?.as_millis();
-        let upto = feed::read_upto(&self.app.store, subscriber)?;
+        let upto = framing::read_upto(&self.app.store, subscriber)?;
         // With `prefix=`, the last entry that was sent may be old. A client that connects again
         // must not ask for what is no longer in the log.
         let id = self.encoder.keys.is_some().then(|| format!("id: {upto}\n"));

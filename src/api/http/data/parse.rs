@@ -10,13 +10,13 @@ use serde_json::value::RawValue;
 
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::BASE64_CURSOR;
-use crate::api::common::params;
+use crate::api::http::params;
 use crate::store::ErrorCode;
 
 /// Parses `key` or `key_base64`; `None` if both are missing.
 pub(super) fn parse_key(
-    text: Option<Cow<'_, str>>,
-    base64: Option<Cow<'_, str>>,
+    text: Option<String>,
+    base64: Option<String>,
 ) -> Result<Option<Key>, ApiError> {
     Ok(parse_bytes_field("key", text, base64)?.map(Key::new).transpose()?)
 }
@@ -24,12 +24,12 @@ pub(super) fn parse_key(
 /// The bytes of the field `name` or `name_base64`; `None` if both are missing.
 pub(super) fn parse_bytes_field(
     name: &str,
-    text: Option<Cow<'_, str>>,
-    base64: Option<Cow<'_, str>>,
+    text: Option<String>,
+    base64: Option<String>,
 ) -> Result<Option<Vec<u8>>, ApiError> {
     match (text, base64) {
         (None, None) => Ok(None),
-        (Some(text), None) => Ok(Some(text.into_owned().into_bytes())),
+        (Some(text), None) => Ok(Some(text.into_bytes())),
         (None, Some(text)) => decode(name, &text).map(Some),
         (Some(_), Some(_)) => Err(bad_json(format!("use either \"{name}\" or \"{name}_base64\""))),
     }
@@ -38,7 +38,7 @@ pub(super) fn parse_bytes_field(
 /// Parses `value` or `value_base64`, and `content_type`.
 pub(super) fn parse_value(
     text: Option<&RawValue>,
-    base64: Option<Cow<'_, str>>,
+    base64: Option<String>,
     content_type: Option<&str>,
 ) -> Result<Value, ApiError> {
     let bytes = match (text, base64) {

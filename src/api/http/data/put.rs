@@ -2,77 +2,53 @@
 
 use std::collections::BTreeMap;
 
-use axum::body::Body;
-use axum::extract::{Request, State};
-use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
-use axum::response::{IntoResponse, Response};
 use bitacora_state::command::Command;
-use bitacora_telemetry::metrics::WriteOp;
-use bitacora_types::{Key, RaftId, ValidationError, Value};
+use bitacora_types::{Key, ValidationError, Value};
 use bytes::Bytes;
 use serde::de::MapAccess;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
-use tokio::time::Instant;
 
 use super::parse::json_to_text;
-use crate::api::App;
-use crate::api::common::auth::access::Access;
-use crate::api::common::budget::request_budget;
+use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
-use crate::api::common::names::KV_PREFIX;
-use crate::api::common::params::{self, Param, Params};
-use crate::api::common::request_trace::trace_context;
-use crate::api::common::write::{start_outcome_recorder, submit};
-use crate::api::common::{body, receipt};
+use crate::api::http::extract::{Follower, WriteRequest};
+use crate::api::http::params::{self};
+use crate::api::http::response::Written;
+use crate::store::ErrorCode;
 use crate::store::valid_json::ValidJson;
-use crate::store::{Acks, ErrorCode, Receipt, Role, WriteOptions, WriteOutcome};
 
 /// Maximum fields of one write. While its entry is applied, other requests wait.
 const FIELDS_MAX: usize = 4096;
 
 /// `POST /write`: each field of a JSON object becomes a key, all in one log entry.
-pub(crate) fn put_json_fields(
-    State(app): State<App>,
-    request: Request,
-) -> impl Future<Output = Response> {
-    write_fields(app, WriteEndpoint::default(), request)
+pub(crate) async fn put_json_fields(mut write: WriteRequest) -> Result<Written, ApiError> {
+    write.submit(Command::put_all(parse_pairs(&write.body)?)).await
 }
 
 /// `POST /replicate`: `POST /write` on a follower, which must have the write on its own disk.
 pub(crate) async fn replicate(
-    State(app): State<App>,
-    request: Request,
-) -> Result<Response, ApiError> {
-    let kind = WriteEndpoint::on_follower(&app)?;
-    Ok(write_fields(app, kind, request).await)
-}
-
-fn write_fields(app: App, kind: WriteEndpoint, request: Request) -> impl Future<Output = Response> {
-    let build = |head: &Parts, body: Bytes, _: &mut Params| {
-        params::refuse_precondition(&head.headers)?;
-        parse_pairs(&body).map(Command::put_all)
-    };
-    handle_write(app, kind, request, build)
+    follower: Follower,
+    mut write: WriteRequest,
+) -> Result<Written, ApiError> {
+    write.replicate(follower, Command::put_all(parse_pairs(&write.body)?)).await
 }
 
 /// `PUT /v1/kv/{key}`.
-pub(crate) fn put(State(app): State<App>, request: Request) -> impl Future<Output = Response> {
-    let build = |head: &Parts, body: Bytes, params: &mut Params| {
-        let key = params::path_key(&head.uri, KV_PREFIX)?.unchecked_for_command();
-        let precondition = params::precondition(&head.headers)?;
-        let (expiry, content_type) = (params.lease_or_ttl()?, content_type(&head.headers)?);
-        if body.is_empty() && !has_body(&head.headers) {
-            let detail = "the request has no body, so it has no value; to set an empty value, send \
-                          Content-Length: 0, as curl --data '' does";
-            return Err(ApiError::new(ErrorCode::BadRequest, detail));
-        }
-        let value = Value::with_content_type(body, content_type)?;
-        Ok(Command::Put { key, value, precondition, expiry })
-    };
-    let kind = WriteEndpoint { op: WriteOp::Put, query: params::PUT, ..WriteEndpoint::default() };
-    handle_write(app, kind, request, build)
+pub(crate) async fn put(
+    key: RequestedKeys<Key>,
+    mut write: WriteRequest,
+) -> Result<Written, ApiError> {
+    let (headers, expiry) = (&write.context.head.headers, write.context.params.lease_or_ttl()?);
+    let (key, precondition) = (key.unchecked_for_command(), params::precondition(headers)?);
+    if write.body.is_empty() && !has_body(headers) {
+        let detail = "the request has no body, so it has no value; to set an empty value, send \
+                      Content-Length: 0, as curl --data '' does";
+        return Err(ApiError::new(ErrorCode::BadRequest, detail));
+    }
+    let value = Value::with_content_type(&write.body, content_type(headers)?)?;
+    write.submit(Command::Put { key, value, precondition, expiry }).await
 }
 
 /// The media type of the value. `curl --data` calls every body a form, so this type is ignored.
@@ -89,119 +65,12 @@ fn has_body(headers: &HeaderMap) -> bool {
 }
 
 /// `DELETE /v1/kv/{key}`.
-pub(crate) fn delete(State(app): State<App>, request: Request) -> impl Future<Output = Response> {
-    let build = |head: &Parts, _: Bytes, _: &mut Params| {
-        let key = params::path_key(&head.uri, KV_PREFIX)?.unchecked_for_command();
-        let precondition = params::precondition(&head.headers)?;
-        Ok(Command::Delete { key, precondition })
-    };
-    let kind = WriteEndpoint { op: WriteOp::Delete, ..WriteEndpoint::default() };
-    handle_write(app, kind, request, build)
-}
-
-pub(super) async fn handle_write(
-    app: App,
-    kind: WriteEndpoint,
-    request: Request,
-    build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
-) -> Response {
-    let minimal = params::prefers_minimal(request.headers());
-    match perform_write(&app, kind, request, build).await {
-        Ok(receipt) => receipt::response(&receipt, minimal),
-        Err(error) => error.into_response(),
-    }
-}
-
-/// How the endpoints for writes differ.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct WriteEndpoint {
-    pub op: WriteOp,
-    /// The parameters that the endpoint takes.
-    pub query: &'static [Param],
-    /// Replaces `acks=`.
-    pub acks: Option<Acks>,
-    /// Replaces `forward=`.
-    pub may_forward: Option<bool>,
-    /// See [`WriteOptions::durable_on`].
-    pub durable_on: Option<RaftId>,
-}
-
-impl WriteEndpoint {
-    /// A write that must reach the disk of this node. The leader refuses it.
-    pub(crate) fn on_follower(app: &App) -> Result<Self, ApiError> {
-        if app.store.status().role == Role::Leader {
-            let detail =
-                "this node is the leader; send the request to a follower, or use POST /write";
-            return Err(ApiError::new(ErrorCode::NotFollower, detail)
-                .with_outcome(WriteOutcome::NotApplied));
-        }
-        let durable_on = Some(app.store.identity().node);
-        Ok(Self { may_forward: Some(true), durable_on, ..Self::default() })
-    }
-}
-
-impl Default for WriteEndpoint {
-    fn default() -> Self {
-        Self {
-            op: WriteOp::Write,
-            query: params::WRITE,
-            acks: None,
-            may_forward: None,
-            durable_on: None,
-        }
-    }
-}
-
-/// Parses a write with `build`, which takes the parameters that only this write has. Then performs
-/// the write, and counts the result.
-pub(crate) async fn perform_write(
-    app: &App,
-    kind: WriteEndpoint,
-    request: Request,
-    build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
-) -> Result<Receipt, ApiError> {
-    let (head, body) = request.into_parts();
-    let count = start_outcome_recorder(app, kind.op, trace_context(&head));
-    count(write_inner(app, &kind, &head, body, build).await)
-}
-
-async fn write_inner(
-    app: &App,
-    kind: &WriteEndpoint,
-    head: &Parts,
-    body: Body,
-    build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
-) -> Result<Receipt, ApiError> {
-    let mut params = Params::parse(&head.uri)?;
-    let acks = kind.acks.or(params.acks()?);
-    let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
-    let may_forward = params.flag("forward", true)?;
-    let may_forward = kind.may_forward.unwrap_or(may_forward);
-    let body = body::read(body, head, app, deadline).await?;
-    let command = build(head, body.clone(), &mut params)?;
-    params.refuse_unknown(kind.query)?;
-    let command = command.with_write_id(params::idempotency_key(&head.headers)?);
-    let options =
-        WriteOptions { acks, durable_on: kind.durable_on, ..write_options(app, head, deadline) };
-    let redirect = (!may_forward).then_some(&head.uri);
-    let receipt = submit(app, (&command, body.len()), &options, redirect).await?;
-    if kind.durable_on.is_some() {
-        // So that a stale read here shows it. The write has succeeded also if this is late.
-        drop(Box::pin(app.store.wait_until_applied(receipt.position.index, deadline)).await);
-    }
-    Ok(receipt)
-}
-
-/// The options of a request's write that needs only a majority.
-pub(crate) fn write_options(app: &App, head: &Parts, deadline: Instant) -> WriteOptions {
-    WriteOptions {
-        budget: request_budget(&head.extensions),
-        principal: Access::from_extensions(app, &head.extensions).principal(),
-        acks: None,
-        durable_on: None,
-        trace: trace_context(head),
-        deadline,
-    }
+pub(crate) async fn delete(
+    key: RequestedKeys<Key>,
+    mut write: WriteRequest,
+) -> Result<Written, ApiError> {
+    let precondition = params::precondition(&write.context.head.headers)?;
+    write.submit(Command::Delete { key: key.unchecked_for_command(), precondition }).await
 }
 
 /// Parses the fields of a JSON object.

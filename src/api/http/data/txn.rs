@@ -2,27 +2,21 @@
 //!
 //! The JSON form of a transaction is also what `GET /v1/log` shows.
 
-use std::borrow::Cow;
-
-use axum::extract::{Request, State};
-use axum::http::request::Parts;
-use axum::response::Response;
 use bitacora_state::command::Command;
 use bitacora_state::command::txn::{
     Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Txn, TxnOp,
 };
 use bitacora_types::{Index, Key, LeaseId, parse_duration};
-use bytes::Bytes;
 use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use super::parse;
-use super::put::{self, WriteEndpoint};
-use crate::api::App;
+use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
-use crate::api::common::names::KV_PREFIX;
-use crate::api::common::params::{self, Param, ParamKind, Params};
+use crate::api::http::extract::WriteRequest;
+use crate::api::http::params::{self, Param, ParamKind};
+use crate::api::http::response::Written;
 use crate::store::ErrorCode;
 
 /// Maximum conditions and operations in a transaction, nested ones included.
@@ -45,36 +39,30 @@ const EXAMPLE: &str =
     r#"{"if":[{"key":"a","value":"1"}],"then":[{"key":"a","value":"2"}],"else":[]}"#;
 
 /// `POST /v1/txn`.
-pub(crate) async fn txn(State(app): State<App>, request: Request) -> Response {
-    let build = |head: &Parts, body: Bytes, _: &mut Params| {
-        params::refuse_precondition(&head.headers)?;
-        parse(&body).map(Command::Txn)
-    };
-    put::handle_write(app, WriteEndpoint::default(), request, build).await
+pub(crate) async fn txn(mut write: WriteRequest) -> Result<Written, ApiError> {
+    write.submit(Command::Txn(parse(&write.body)?)).await
 }
 
 /// `POST /v1/kv/{key}?op=add`: adds the number in the body, or 1 if the body is empty.
-pub(crate) async fn increment(State(app): State<App>, request: Request) -> Response {
-    let build = |head: &Parts, body: Bytes, params: &mut Params| {
-        if params.text("op")?.as_deref() != Some("add") {
-            let detail = "POST to a key needs op=add, which adds the number in the body. To set a \
-                          key, use PUT";
-            return Err(ApiError::new(ErrorCode::BadParameter, detail));
-        }
-        params::refuse_precondition(&head.headers)?;
-        let key = params::path_key(&head.uri, KV_PREFIX)?.unchecked_for_command();
-        let amount = match std::str::from_utf8(body.trim_ascii()) {
-            Ok("") => Some(1),
-            text => text.ok().and_then(|text| text.parse().ok()),
-        };
-        let Some(amount) = amount else {
-            let detail = "the body must be a whole number from -2^63 to 2^63-1, like 1 or -5";
-            return Err(ApiError::new(ErrorCode::BadRequest, detail));
-        };
-        Ok(Command::Txn(vec![TxnOp::Add { key, amount }].into()))
+pub(crate) async fn increment(
+    key: RequestedKeys<Key>,
+    mut write: WriteRequest,
+) -> Result<Written, ApiError> {
+    if write.context.params.text("op")?.as_deref() != Some("add") {
+        let detail = "POST to a key needs op=add, which adds the number in the body. To set a \
+                      key, use PUT";
+        return Err(ApiError::new(ErrorCode::BadParameter, detail));
+    }
+    let key = key.unchecked_for_command();
+    let amount = match std::str::from_utf8(write.body.trim_ascii()) {
+        Ok("") => Some(1),
+        text => text.ok().and_then(|text| text.parse().ok()),
     };
-    let kind = WriteEndpoint { query: ADD_PARAMS, ..WriteEndpoint::default() };
-    put::handle_write(app, kind, request, build).await
+    let Some(amount) = amount else {
+        let detail = "the body must be a whole number from -2^63 to 2^63-1, like 1 or -5";
+        return Err(ApiError::new(ErrorCode::BadRequest, detail));
+    };
+    write.submit(Command::Txn(vec![TxnOp::Add { key, amount }].into())).await
 }
 
 /// A transaction as JSON. Its parts are parsed one by one, after they were counted.
@@ -100,35 +88,24 @@ struct KeySelector {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ConditionJson<'a> {
-    #[serde(borrow)]
-    key: Option<Cow<'a, str>>,
-    #[serde(borrow)]
-    key_base64: Option<Cow<'a, str>>,
-    #[serde(borrow)]
-    prefix: Option<Cow<'a, str>>,
-    #[serde(borrow)]
-    prefix_base64: Option<Cow<'a, str>>,
-    #[serde(borrow)]
-    start: Option<Cow<'a, str>>,
-    #[serde(borrow)]
-    start_base64: Option<Cow<'a, str>>,
-    #[serde(borrow)]
-    end: Option<Cow<'a, str>>,
-    #[serde(borrow)]
-    end_base64: Option<Cow<'a, str>>,
-    #[serde(borrow)]
-    op: Option<Cow<'a, str>>,
+    key: Option<String>,
+    key_base64: Option<String>,
+    prefix: Option<String>,
+    prefix_base64: Option<String>,
+    start: Option<String>,
+    start_base64: Option<String>,
+    end: Option<String>,
+    end_base64: Option<String>,
+    op: Option<String>,
     exists: Option<bool>,
     #[serde(borrow)]
     value: Option<&'a RawValue>,
-    #[serde(borrow)]
-    value_base64: Option<Cow<'a, str>>,
+    value_base64: Option<String>,
     number: Option<i64>,
     version: Option<u64>,
     create_index: Option<u64>,
     modify_index: Option<u64>,
-    #[serde(borrow)]
-    lease: Option<Cow<'a, str>>,
+    lease: Option<String>,
 }
 
 /// An operation. Each kind takes some of the fields.
@@ -137,36 +114,25 @@ struct ConditionJson<'a> {
 struct OpJson<'a> {
     #[serde(default)]
     op: Op,
-    #[serde(borrow)]
-    key: Option<Cow<'a, str>>,
-    #[serde(borrow)]
-    key_base64: Option<Cow<'a, str>>,
-    #[serde(borrow)]
-    prefix: Option<Cow<'a, str>>,
-    #[serde(borrow)]
-    prefix_base64: Option<Cow<'a, str>>,
-    #[serde(borrow)]
-    start: Option<Cow<'a, str>>,
-    #[serde(borrow)]
-    start_base64: Option<Cow<'a, str>>,
-    #[serde(borrow)]
-    end: Option<Cow<'a, str>>,
-    #[serde(borrow)]
-    end_base64: Option<Cow<'a, str>>,
+    key: Option<String>,
+    key_base64: Option<String>,
+    prefix: Option<String>,
+    prefix_base64: Option<String>,
+    start: Option<String>,
+    start_base64: Option<String>,
+    end: Option<String>,
+    end_base64: Option<String>,
     #[serde(borrow, default, deserialize_with = "not_null")]
     value: Option<&'a RawValue>,
-    #[serde(borrow, default, deserialize_with = "not_null")]
-    value_base64: Option<Cow<'a, str>>,
-    #[serde(borrow)]
-    content_type: Option<Cow<'a, str>>,
+    #[serde(default, deserialize_with = "not_null")]
+    value_base64: Option<String>,
+    content_type: Option<String>,
     amount: Option<i64>,
     limit: Option<u32>,
-    #[serde(borrow)]
-    cursor: Option<Cow<'a, str>>,
-    #[serde(borrow, default, deserialize_with = "not_null")]
-    lease: Option<Cow<'a, str>>,
-    #[serde(borrow)]
-    ttl: Option<Cow<'a, str>>,
+    cursor: Option<String>,
+    #[serde(default, deserialize_with = "not_null")]
+    lease: Option<String>,
+    ttl: Option<String>,
     index: Option<u64>,
     #[serde(borrow)]
     txn: Option<&'a RawValue>,
@@ -406,7 +372,7 @@ fn parse_op(
                     "limit must be from 1 to {LIMIT_MAX}, found {limit}"
                 )));
             }
-            let cursor = document.cursor.unwrap_or_default().into_owned().into_bytes();
+            let cursor = document.cursor.unwrap_or_default().into_bytes();
             let keys = keys.range()?.intersect(parse::decode_cursor(cursor)?, None);
             TxnOp::List { keys: keys.validated()?, limit }
         }

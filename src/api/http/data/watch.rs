@@ -5,7 +5,6 @@ use std::iter::Peekable;
 use std::time::Duration;
 use std::vec;
 
-use axum::extract::{Request, State};
 use axum::http::HeaderValue;
 use axum::response::Response;
 use bitacora_admission::Budget;
@@ -16,14 +15,14 @@ use bytes::Bytes;
 use http_body::Frame;
 use tokio::time::Instant;
 
+use super::framing::{self, Framing};
 use crate::api::App;
-use crate::api::common::auth::access::Access;
-use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
-use crate::api::common::feed::{self, Chunks, Feed, Framing};
+use crate::api::common::feed::{self, Chunks, Feed};
 use crate::api::common::fields::{item, key_item, to_json};
-use crate::api::common::params::{self, Param, ParamKind, Params, TIMEOUT_MAX};
 use crate::api::common::read;
+use crate::api::http::extract::Context;
+use crate::api::http::params::{self, Param, ParamKind, TIMEOUT_MAX};
 use crate::store::{
     Consistency, KeyChange, ListQuery, Store, StoreError, Subscriber, SubscriptionId,
 };
@@ -46,7 +45,7 @@ pub(crate) const WATCH_PARAMS: &[Param] = &[
     ),
     Param::new("state", ParamKind::Flag(false), "Sends the current keys first; not with `from`."),
     Param::new("prev", ParamKind::Flag(false), "Adds what the key was before each change."),
-    feed::MAX_STALENESS,
+    framing::MAX_STALENESS,
 ];
 
 pub(super) fn change_json(
@@ -63,22 +62,20 @@ pub(super) fn change_json(
 }
 
 /// `GET /v1/watch`.
-pub(crate) async fn watch(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    let mut params = Params::parse(request.uri())?;
-    let access = Access::from_extensions(&app, request.extensions());
+pub(crate) async fn watch(context: Context) -> Result<Response, ApiError> {
+    let Context { app, head, access, budget, mut params, .. } = context;
     let keys = params.key_range()?.authorize_read(&access)?;
     let from = params.number("from", 0, u64::MAX)?.map(Index::new);
     let with_state = params.flag("state", false)?;
     let with_prev = params.flag("prev", false)?;
-    let max_staleness = feed::take_max_staleness(&mut params)?;
-    params.refuse_unknown(WATCH_PARAMS)?;
+    let max_staleness = framing::take_max_staleness(&mut params)?;
     if with_state && from.is_some() {
         return Err(params::bad_parameter("state", "gives the current keys, so it needs no from="));
     }
     // A browser reconnects with the same URL, and sends its last event id.
-    let from = feed::resume_index(request.headers())?.or(from);
-    let framing = Framing::from_accept(request.headers());
-    let (budget, staleness) = (request_budget(request.extensions()), app.store.staleness());
+    let from = framing::resume_index(&head.headers)?.or(from);
+    let framing = Framing::from_accept(&head.headers);
+    let staleness = app.store.staleness();
     let name = format!("{keys:?} {with_prev} {framing:?}");
     let next = from.unwrap_or_else(|| app.store.next_index());
     let state = (with_state && from.is_none()).then(|| (keys.clone(), next));
@@ -169,7 +166,8 @@ impl Feed for WatchFeed {
 
     fn bookmark(&self, subscriber: &Subscriber, age: Option<Duration>) -> Option<Bytes> {
         // Until the current state is sent, a client cannot continue at an index.
-        let upto = feed::read_upto(&self.app.store, subscriber).filter(|_| self.state.is_none())?;
+        let upto =
+            framing::read_upto(&self.app.store, subscriber).filter(|_| self.state.is_none())?;
         let (index, staleness_ms) = (Some(upto.get()), Some(age.map(whole_ms)));
         let mark = WatchEvent { index, staleness_ms, ..WatchEvent::default() };
         Some(self.framing.event_frame("bookmark", Some(upto), &mark).into())

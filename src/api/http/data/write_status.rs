@@ -1,9 +1,9 @@
 //! `GET /v1/writes/{id}` and `POST /v1/writes/{id}/cancel`: the outcome of a write that has an
 //! `Idempotency-Key`.
 
-use axum::extract::{Request, State};
+use axum::Json;
 use axum::http::request::Parts;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use bitacora_api::{Durability, WriteStatus};
 use bitacora_state::Owner;
 use bitacora_state::command::txn::TxnOpResult;
@@ -13,16 +13,14 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::get;
-use super::put::{self, WriteEndpoint};
 use crate::api::App;
 use crate::api::common::auth::access::{Access, Permission};
-use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
-use crate::api::common::fields::to_json;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::names::WRITES_PREFIX;
-use crate::api::common::params::{self, Param, Params};
 use crate::api::common::receipt;
+use crate::api::http::extract::{Context, PathParam, WriteRequest};
+use crate::api::http::params::{self, Param};
 use crate::store::{Consistency, ErrorCode, Role, rejection_error};
 
 /// Parameters of `GET /v1/writes/{id}`.
@@ -30,34 +28,31 @@ pub(crate) const STATUS_PARAMS: &[Param] =
     &[params::CONSISTENCY, get::MAX_STALENESS, get::MIN_INDEX, params::TIMEOUT, params::FORWARD];
 
 /// `GET /v1/writes/{id}`.
-pub(crate) async fn get_status(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
-    let id: WriteId = params::path_suffix(&head.uri, WRITES_PREFIX).parse()?;
-    let access = Access::from_extensions(&app, &head.extensions);
+pub(crate) async fn get_status(
+    PathParam(id): PathParam<WriteId>,
+    mut context: Context,
+) -> Result<Served<Json<WriteStatus>>, ApiError> {
+    let options = get::ReadOptions::take(&mut context)?;
+    let (app, access) = (&context.app, &context.access);
     let owner = Owner::from(access.principal().as_ref());
-    let (params, options) = get::ReadOptions::parse(&app, &head)?;
-    params.refuse_unknown(STATUS_PARAMS)?;
     if options.consistency != Consistency::Stale {
         // Only the leader knows which writes are pending, and which nodes have them.
-        let request =
-            forward::Request::new(&head, Bytes::new(), options.deadline, options.may_forward);
-        if let Served::Forwarded(response) = forward::forward_unless_leader(&app, &request).await? {
-            return Ok(response);
+        let request = context.to_forward(Bytes::new());
+        if let Served::Forwarded(response) = forward::forward_unless_leader(app, &request).await? {
+            return Ok(Served::Forwarded(response));
         }
     }
-    get::wait_until_fresh(&app, &head, options).await?;
-    if options.at.is_some() {
-        return Err(params::bad_parameter("at", "not possible for a write"));
-    }
+    get::wait_until_fresh(&context, options).await?;
     if let Some((position, outcome)) = app.store.find_write(owner, &id) {
-        return Ok(respond(&app, &access, position, outcome));
+        return Ok(respond(app, access, position, outcome));
     }
-    let permit = request_budget(&head.extensions).acquire_scan(options.deadline).await?;
+    let permit = context.budget.acquire_scan(context.deadline).await?;
     let is_pending = app.store.is_write_in_flight(owner, &id).await;
     drop(permit);
     match app.store.find_write(owner, &id) {
         // The write was applied while this node looked for it in the log.
-        Some((position, outcome)) => Ok(respond(&app, &access, position, outcome)),
-        None if is_pending => Ok(receipt::json_response(to_json(&WriteStatus {
+        Some((position, outcome)) => Ok(respond(app, access, position, outcome)),
+        None if is_pending => Ok(Served::Local(Json(WriteStatus {
             state: "pending".to_owned(),
             ..WriteStatus::default()
         }))),
@@ -73,25 +68,18 @@ pub(crate) async fn get_status(State(app): State<App>, head: Parts) -> Result<Re
 }
 
 /// `POST /v1/writes/{id}/cancel`.
-pub(crate) async fn cancel(State(app): State<App>, request: Request) -> Response {
-    let build = |head: &Parts, _: Bytes, _: &mut Params| {
-        params::refuse_precondition(&head.headers)?;
-        let id = params::path_suffix(&head.uri, WRITES_PREFIX);
-        Ok(Command::Cancel { id: id.strip_suffix("/cancel").unwrap_or_default().parse()? })
-    };
-    let access = Access::from_extensions(&app, request.extensions());
-    let (head, body) = request.into_parts();
-    let request = Request::from_parts(head.clone(), body);
-    let receipt = match put::perform_write(&app, WriteEndpoint::default(), request, build).await {
-        Ok(receipt) => receipt,
-        Err(error) => return error.into_response(),
-    };
+pub(crate) async fn cancel(
+    PathParam(id): PathParam<WriteId>,
+    mut write: WriteRequest,
+) -> Result<Served<Json<WriteStatus>>, ApiError> {
+    let receipt = write.submit(Command::Cancel { id }).await?.receipt;
+    let Context { app, head, access, .. } = write.context;
     if receipt.outcome != Outcome::Cancelled
-        && let Some(response) = status_from_leader(&app, head).await
+        && let Some(response) = status_from_leader(&app, *head).await
     {
-        return response;
+        return Ok(Served::Forwarded(response));
     }
-    respond(&app, &access, receipt.position, receipt.outcome)
+    Ok(respond(&app, &access, receipt.position, receipt.outcome))
 }
 
 /// For a cancellation that came too late: only the leader knows which nodes have the write.
@@ -100,7 +88,12 @@ async fn status_from_leader(app: &App, mut head: Parts) -> Option<Response> {
     forward::get_from_leader(app, &head, Instant::now() + app.store.leader_lease(), true).await
 }
 
-fn respond(app: &App, access: &Access, position: Position, mut outcome: Outcome) -> Response {
+fn respond(
+    app: &App,
+    access: &Access,
+    position: Position,
+    mut outcome: Outcome,
+) -> Served<Json<WriteStatus>> {
     // The results of a transaction have values, and a new token of this name may have fewer rights.
     if let (Outcome::Txn(done), Err(_)) = (&mut outcome, access.check(Permission::ReadAllKeys)) {
         done.results = vec![TxnOpResult::Evicted];
@@ -111,7 +104,7 @@ fn respond(app: &App, access: &Access, position: Position, mut outcome: Outcome)
         Some(error) => ("rejected", None, Some(ApiError::from(error).into_inline())),
     };
     let (index, term) = (Some(position.index.get()), Some(position.term.get()));
-    receipt::json_response(to_json(&WriteStatus {
+    Served::Local(Json(WriteStatus {
         effect: receipt::effect(&outcome),
         acks,
         error,

@@ -1,0 +1,95 @@
+//! What a watch and the log share: NDJSON or server-sent events, and where a client resumes.
+
+use std::time::Duration;
+
+use axum::http::{HeaderMap, HeaderValue};
+use bitacora_types::Index;
+use bytes::Bytes;
+use http_body::Frame;
+use serde::Serialize;
+
+use crate::api::common::error::ApiError;
+use crate::api::common::feed::MAX_STALENESS_DEFAULT;
+use crate::api::common::fields::to_json;
+use crate::api::http::params::{self, Param, ParamKind, Params};
+use crate::store::{ErrorCode, Store, StoreError, Subscriber};
+
+/// `max_staleness=` of a stream. A node that is cut off gets no new entries.
+pub(crate) const MAX_STALENESS: Param = Param::new(
+    "max_staleness",
+    ParamKind::Text("Duration", Some("10s")),
+    "A stream ends when the data of the node is older than this.",
+);
+
+/// Header of a stream.
+pub(crate) const RESUME_HEADERS: &[Param] = &[Param::new(
+    "Last-Event-ID",
+    ParamKind::Number(0, u64::MAX, None),
+    "The response starts after this index. Overrides `from`.",
+)];
+
+/// The format of the lines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Framing {
+    Ndjson,
+    ServerSentEvents,
+}
+
+impl Framing {
+    /// The format that the client accepts.
+    pub(crate) fn from_accept(headers: &HeaderMap) -> Self {
+        if params::accepts(headers, "text/event-stream") {
+            Self::ServerSentEvents
+        } else {
+            Self::Ndjson
+        }
+    }
+
+    /// A bookmark, a state or an error. `id` is the index after which a browser continues.
+    pub(crate) fn event_frame(
+        self,
+        name: &str,
+        id: Option<Index>,
+        data: &impl Serialize,
+    ) -> String {
+        let data = to_json(data);
+        match (self, id) {
+            (Self::Ndjson, _) => format!("{data}\n"),
+            (Self::ServerSentEvents, None) => format!("event: {name}\ndata: {data}\n\n"),
+            (Self::ServerSentEvents, Some(id)) => {
+                format!("event: {name}\nid: {id}\ndata: {data}\n\n")
+            }
+        }
+    }
+
+    pub(crate) fn error_frame(self, error: StoreError) -> Frame<Bytes> {
+        Frame::data(self.event_frame("error", None, &ApiError::from(error).into_inline()).into())
+    }
+
+    pub(crate) const fn content_type(self) -> HeaderValue {
+        HeaderValue::from_static(match self {
+            Self::Ndjson => "application/x-ndjson",
+            Self::ServerSentEvents => "text/event-stream",
+        })
+    }
+}
+
+/// The last index up to which the only subscription has no unread changes. `None` while this node
+/// is behind its client, which may have seen later entries at another node.
+pub(crate) fn read_upto(store: &Store, subscriber: &Subscriber) -> Option<Index> {
+    subscriber.position(0).filter(|position| *position <= store.next_index())?.previous()
+}
+
+/// Takes [`MAX_STALENESS`].
+pub(crate) fn take_max_staleness(params: &mut Params) -> Result<Duration, ApiError> {
+    Ok(params.duration(MAX_STALENESS.name)?.unwrap_or(MAX_STALENESS_DEFAULT))
+}
+
+/// The index after `Last-Event-ID`, which a client sends when it reconnects to an event stream.
+pub(crate) fn resume_index(headers: &HeaderMap) -> Result<Option<Index>, ApiError> {
+    let Some(last) = headers.get("last-event-id") else { return Ok(None) };
+    let index = last.to_str().ok().and_then(|last| last.parse().ok());
+    let invalid =
+        || ApiError::new(ErrorCode::BadParameter, "Last-Event-ID must be the index of an entry");
+    index.map(|index| Some(Index::new(index).next())).ok_or_else(invalid)
+}

@@ -1,0 +1,246 @@
+//! The extractors of the handlers. Each rejects a request with a problem document.
+
+use std::convert::Infallible;
+use std::str::FromStr;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{FromRequest, FromRequestParts, Path, Request};
+use axum::http::Method;
+use axum::http::request::Parts;
+use bitacora_admission::Budget;
+use bitacora_state::command::Command;
+use bitacora_telemetry::metrics::WriteOp;
+use bitacora_types::{Key, RaftId, ValidationError};
+use bytes::Bytes;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use tokio::time::Instant;
+
+use super::params::{self, Param, Params};
+use super::response::Written;
+use crate::api::App;
+use crate::api::common::auth::access::{Access, RequestedKeys};
+use crate::api::common::budget::request_budget;
+use crate::api::common::error::ApiError;
+use crate::api::common::forward::{self, Served};
+use crate::api::common::names::KV_PREFIX;
+use crate::api::common::request_trace::trace_context;
+use crate::api::common::write::{self, WriteMeter};
+use crate::api::common::{body, read};
+use crate::store::{ErrorCode, Role, Store, StoreError, WriteOptions};
+
+/// The parameters that an endpoint takes. The router adds them to a request that has a query.
+#[derive(Clone, Copy)]
+pub(crate) struct KnownParams(pub &'static [Param]);
+
+/// The client of a request, its deadline, and the parameters that the handler has not taken yet.
+pub(crate) struct Context {
+    pub app: App,
+    pub head: Box<Parts>,
+    pub access: Access,
+    pub budget: Budget,
+    pub params: Params,
+    pub deadline: Instant,
+    /// If false, a follower redirects a request that needs the leader.
+    pub may_forward: bool,
+}
+
+impl Context {
+    /// `timeout` applies unless the request has `timeout=`.
+    pub(crate) fn new(app: &App, head: Parts, timeout: Duration) -> Result<Self, ApiError> {
+        let mut params = Params::parse(&head.uri)?;
+        params.refuse_unknown(head.extensions.get().map_or(&[], |KnownParams(known)| known))?;
+        Ok(Self {
+            app: app.clone(),
+            access: Access::from_extensions(app, &head.extensions),
+            budget: request_budget(&head.extensions),
+            deadline: Instant::now() + params.timeout(timeout)?,
+            may_forward: params.flag("forward", true)?,
+            params,
+            head: Box::new(head),
+        })
+    }
+
+    pub(crate) fn to_forward(&self, body: Bytes) -> forward::Request<'_> {
+        forward::Request::new(&self.head, body, self.deadline, self.may_forward)
+    }
+
+    /// Takes `acks=`.
+    pub(crate) fn write_options(&mut self) -> Result<WriteOptions, ApiError> {
+        Ok(WriteOptions {
+            budget: self.budget.clone(),
+            principal: self.access.principal(),
+            acks: self.params.acks()?,
+            durable_on: None,
+            trace: trace_context(&self.head),
+            deadline: self.deadline,
+        })
+    }
+
+    /// Calls `read` after a majority has confirmed that this node leads, or forwards the request.
+    pub(crate) async fn read_on_leader<T>(
+        &self,
+        read: impl Fn(&Store) -> Result<T, StoreError>,
+    ) -> Result<Served<Json<T>>, ApiError> {
+        // A keep-alive may come twice.
+        let request = forward::Request { is_idempotent: true, ..self.to_forward(Bytes::new()) };
+        read::read_or_forward(&self.app, &request, &self.access, || read(&self.app.store).map(Json))
+            .await
+    }
+}
+
+impl FromRequest<App> for Context {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, app: &App) -> Result<Self, ApiError> {
+        Self::new(app, request.into_parts().0, app.config.limits.request_timeout)
+    }
+}
+
+/// A request and its whole body.
+pub(crate) struct WithBody(pub Context, pub Bytes);
+
+impl WithBody {
+    pub(crate) async fn read(
+        request: Request,
+        app: &App,
+        timeout: Duration,
+    ) -> Result<Self, ApiError> {
+        let (head, body) = request.into_parts();
+        let context = Context::new(app, head, timeout)?;
+        let body = body::read(body, &context.head, app, context.deadline).await?;
+        Ok(Self(context, body))
+    }
+}
+
+impl FromRequest<App> for WithBody {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, app: &App) -> Result<Self, ApiError> {
+        Self::read(request, app, app.config.limits.request_timeout).await
+    }
+}
+
+/// A request that the handler turns into a command.
+pub(crate) struct WriteRequest {
+    pub context: Context,
+    pub body: Bytes,
+    pub options: WriteOptions,
+    meter: WriteMeter,
+}
+
+impl FromRequest<App> for WriteRequest {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, app: &App) -> Result<Self, ApiError> {
+        let op = match *request.method() {
+            Method::PUT => WriteOp::Put,
+            Method::DELETE if request.uri().path().starts_with(KV_PREFIX) => WriteOp::Delete,
+            _ => WriteOp::Write,
+        };
+        let mut meter = WriteMeter::start(app, op, request.extensions().get().copied());
+        let read = WithBody::read(request, app, app.config.limits.request_timeout).await;
+        if read.is_err() {
+            meter.set_result(&read);
+        }
+        let WithBody(mut context, body) = read?;
+        Ok(Self { options: context.write_options()?, context, body, meter })
+    }
+}
+
+impl WriteRequest {
+    /// Performs the write, with the request's `Idempotency-Key`.
+    pub(crate) async fn submit(&mut self, command: Command) -> Result<Written, ApiError> {
+        let Self { context: Context { app, head, may_forward, .. }, body, options, meter } = self;
+        if !matches!(command, Command::Put { .. } | Command::Delete { .. }) {
+            params::refuse_precondition(&head.headers)?;
+        }
+        let command = command.with_write_id(params::idempotency_key(&head.headers)?);
+        let redirect = (!*may_forward).then_some(&head.uri);
+        let receipt = write::submit(app, (&command, body.len()), options, redirect, meter).await?;
+        Ok(Written { receipt, is_minimal: params::prefers_minimal(&head.headers), lease: None })
+    }
+
+    /// Like [`Self::submit`], but the write must also reach the disk of this follower.
+    pub(crate) async fn replicate(
+        &mut self,
+        Follower(id): Follower,
+        command: Command,
+    ) -> Result<Written, ApiError> {
+        (self.options.durable_on, self.context.may_forward) = (Some(id), true);
+        let written = self.submit(command).await?;
+        let Context { app, deadline, .. } = &self.context;
+        // So that a stale read here shows it. The write has succeeded also if this is late.
+        drop(app.store.wait_until_applied(written.receipt.position.index, *deadline).await);
+        Ok(written)
+    }
+}
+
+/// The id of this node. The leader refuses the request.
+pub(crate) struct Follower(RaftId);
+
+impl FromRequestParts<App> for Follower {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(_: &mut Parts, app: &App) -> Result<Self, ApiError> {
+        if app.store.status().role == Role::Leader {
+            let detail =
+                "this node is the leader; send the request to a follower, or use POST /write";
+            return Err(ApiError::new(ErrorCode::NotFollower, detail));
+        }
+        Ok(Self(app.store.identity().node))
+    }
+}
+
+/// The key in the path. axum's `Path` takes only UTF-8.
+impl FromRequestParts<App> for RequestedKeys<Key> {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(head: &mut Parts, _: &App) -> Result<Self, ApiError> {
+        params::path_key(&head.uri)
+    }
+}
+
+/// The name or the id in the path.
+pub(crate) struct PathParam<T>(pub T);
+
+impl<T: FromStr<Err = ValidationError>> FromRequestParts<App> for PathParam<T> {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(head: &mut Parts, app: &App) -> Result<Self, ApiError> {
+        let text = Path::<String>::from_request_parts(head, app).await;
+        Ok(Self(text.map_err(|error| params::bad_parameter("path", error))?.parse()?))
+    }
+}
+
+impl FromRequestParts<App> for Access {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(head: &mut Parts, app: &App) -> Result<Self, Infallible> {
+        Ok(Self::from_extensions(app, &head.extensions))
+    }
+}
+
+/// Parses a JSON object. `shape` is an example of it.
+pub(crate) fn parse_json_object<T: DeserializeOwned>(
+    body: &Bytes,
+    shape: &str,
+) -> Result<T, ApiError> {
+    let bad_json = |detail| ApiError::new(ErrorCode::BadJson, detail);
+    serde_json::from_slice::<IgnoredAny>(body)
+        .map_err(|error| bad_json(format!("the body is not JSON ({error}); send {shape}")))?;
+    if !body.trim_ascii_start().starts_with(b"{") {
+        let detail = format!("the body is JSON, but not an object; send {shape}");
+        return Err(ApiError::new(ErrorCode::NotAnObject, detail));
+    }
+    serde_json::from_slice(body)
+        .map_err(|error| bad_json(format!("the body must look like {shape}: {error}")))
+}
+
+/// Like [`parse_json_object`], but the body may be empty.
+pub(crate) fn parse_optional_json<T: DeserializeOwned + Default>(
+    body: &Bytes,
+    shape: &str,
+) -> Result<T, ApiError> {
+    if body.is_empty() { Ok(T::default()) } else { parse_json_object(body, shape) }
+}
