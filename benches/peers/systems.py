@@ -385,7 +385,7 @@ class Redis(System):
 
 
 class Floor(System):
-    """A single process that reads bodies and stores nothing: the cost of HTTP alone."""
+    """A single process that reads bodies and stores nothing: the cost of HTTP or gRPC alone."""
 
     name = "floor"
     protocol = "bitacora"

@@ -42,15 +42,15 @@ struct RangeRequest {
 }
 
 #[derive(Message)]
-struct RangeResponse {
+pub(crate) struct RangeResponse {
     #[prost(message, repeated, tag = "2")]
-    kvs: Vec<KeyValue>,
+    pub(crate) kvs: Vec<KeyValue>,
 }
 
 #[derive(Message)]
-struct KeyValue {
+pub(crate) struct KeyValue {
     #[prost(bytes = "bytes", tag = "5")]
-    value: Bytes,
+    pub(crate) value: Bytes,
 }
 
 #[derive(Message)]
@@ -187,7 +187,7 @@ impl Etcd {
     }
 }
 
-fn framed(message: &impl Message) -> Result<Bytes> {
+pub(crate) fn framed(message: &impl Message) -> Result<Bytes> {
     let length = message.encoded_len();
     let mut frame = BytesMut::with_capacity(PREFIX_SIZE_BYTES + length);
     frame.put_u8(0);
