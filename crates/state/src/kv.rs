@@ -10,6 +10,7 @@ use std::ops::Bound;
 use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, LeaseId, Position, Value};
 use bytes::BufMut;
 use imbl::OrdMap;
+use itertools::Either;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
 use super::changes::{ChangeHistory, KeyChange};
@@ -129,7 +130,11 @@ impl StateView {
 
     /// The keys of a range, in order. They are looked up while the iterator runs.
     pub fn range(&self, keys: &KeyRange) -> impl Iterator<Item = (&Key, &KeyEntry)> {
-        self.map.range::<_, [u8]>(keys.bounds())
+        // A range searches the tree twice, and allocates.
+        match keys.single_key() {
+            Some(key) => Either::Left(self.map.get_key_value(key).into_iter()),
+            None => Either::Right(self.map.range::<_, [u8]>(keys.bounds())),
+        }
     }
 
     /// The keys of a range as they are now. O(1).

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::auth::audit::AuditLog;
 use super::auth::policy::AuthPolicy;
 use super::proposals::outbox::{Outbox, PendingWrite};
-use crate::store::Store;
+use crate::store::{Store, SubscriptionId};
 
 /// Shared state of the handlers. Each request gets a clone.
 #[derive(Clone)]
@@ -127,6 +127,7 @@ pub(crate) type FeedCache = Mutex<BTreeMap<String, CachedChunk>>;
 /// A chunk that a stream has sent.
 #[derive(Clone)]
 pub(crate) struct CachedChunk {
+    pub(crate) id: SubscriptionId,
     pub(crate) from: Index,
     pub(crate) next: Index,
     /// Whether the chunk ended before the newest entry, because it was long enough.

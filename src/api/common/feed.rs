@@ -5,7 +5,7 @@
 
 use std::convert::Infallible;
 use std::ops::Range;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -20,7 +20,7 @@ use futures_util::future::poll_immediate;
 use futures_util::{StreamExt, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep};
 
 use super::app::CachedChunk;
 use super::auth::access::Access;
@@ -44,9 +44,14 @@ pub(crate) trait Feed: Send + 'static {
     /// The content type of the stream.
     fn content_type(&self) -> HeaderValue;
 
-    /// Feeds with the same key produce the same output from the same index. `None` if the output
+    /// Subscriptions with the same key produce the same output from the same index. `None` if the output
     /// cannot currently be shared.
-    fn cache_key(&self) -> Option<&str>;
+    fn cache_key(&self, id: SubscriptionId) -> Option<&str>;
+
+    /// Adapts the cached chunk of a subscription with another id.
+    fn with_id(&self, chunk: Bytes, _id: SubscriptionId) -> Bytes {
+        chunk
+    }
 
     /// Whether the stream sends less often when many streams follow the same keys.
     fn is_paced(&self) -> bool {
@@ -124,8 +129,9 @@ pub(crate) fn stream_response(
         started,
         last_bookmark,
         pause: Duration::ZERO,
+        next_check: Box::pin(tokio::time::sleep_until(started)),
     };
-    let rest = stream::unfold(Some(tail), async |tail| tail?.next_frames().await);
+    let rest = stream::unfold(Some(Box::new(tail)), async |tail| tail?.next_frames().await);
     let first = stream::once(std::future::ready(into_frames(first)));
     let frames = first.chain(rest).flat_map(stream::iter).map(move |frame| {
         // Counts the stream until the client disconnects.
@@ -182,12 +188,14 @@ struct FeedStream<F> {
     last_bookmark: Option<Instant>,
     /// The interval of reads, if the last one went up to the newest entry.
     pause: Duration,
+    /// When the age of the data is checked next. A timer for each event would cost more than the event.
+    next_check: Pin<Box<Sleep>>,
 }
 
 impl<F: Feed> FeedStream<F> {
     /// Waits for the next output; `None` when the node stops. If no `FeedStream` comes with the
     /// output, the stream ends after it.
-    async fn next_frames(mut self) -> Option<(Frames, Option<Self>)> {
+    async fn next_frames(mut self: Box<Self>) -> Option<(Frames, Option<Box<Self>>)> {
         let period_ms = whole_ms(std::mem::take(&mut self.pause));
         if period_ms > 0 && self.feed.is_paced() {
             // Streams begin at different times. So their periods do not end all at once.
@@ -197,26 +205,19 @@ impl<F: Feed> FeedStream<F> {
         loop {
             // Clients also get responses while there are always changes to read.
             poll_immediate(pin!(self.feed.wait_for_request())).await;
-            // A node that was never up to date gets the same time to catch up. The age is read
-            // first: entries that are applied afterwards only make the state newer.
-            let age = self.app.store.staleness().unwrap_or_else(|| self.started.elapsed());
-            let has_pending =
-                self.subscriber.caught_up_to().is_none() || self.feed.has_request(&self.subscriber);
             if let Err(error) =
                 self.app.store.check_not_fenced().and(self.access.revalidate(&self.app))
             {
                 return Some((self.error_frames(error), None));
             }
-            let effective_age =
-                if self.feed.has_grace_period() { age.min(self.started.elapsed()) } else { age };
-            // What is already here is sent even if the node's data is too old.
-            if effective_age > self.max_staleness && !has_pending {
-                return Some((self.error_frames(StoreError::Stale { age }), None));
+            match self.check_staleness() {
+                Ok(None) => {}
+                Ok(Some(bookmark)) => {
+                    return Some((into_frames(single_chunk(bookmark)), Some(self)));
+                }
+                Err(error) => return Some((self.error_frames(error), None)),
             }
-            if let Some(text) = self.due_bookmark((!has_pending).then_some(age)) {
-                return Some((into_frames(single_chunk(text)), Some(self)));
-            }
-            if has_pending {
+            if self.has_pending() {
                 return Some(match self.produce().await {
                     Ok(chunks) => (into_frames(chunks), Some(self)),
                     Err(error) => (self.error_frames(error), None),
@@ -227,12 +228,39 @@ impl<F: Feed> FeedStream<F> {
             }
             // All branches are cancel-safe.
             tokio::select! {
+                biased;
+                () = self.stop.wait_until_requested() => return None,
                 () = self.subscriber.wait_until_ready() => {}
                 () = self.feed.wait_for_request() => {}
-                () = tokio::time::sleep(STALENESS_CHECK_INTERVAL) => {}
-                () = self.stop.wait_until_requested() => return None,
+                () = &mut self.next_check => {}
             }
         }
+    }
+
+    fn has_pending(&self) -> bool {
+        self.subscriber.caught_up_to().is_none() || self.feed.has_request(&self.subscriber)
+    }
+
+    /// If it is time, checks the age of the node's data. Returns a bookmark if one is due.
+    fn check_staleness(&mut self) -> Result<Option<Bytes>, StoreError> {
+        let now = Instant::now();
+        if now < self.next_check.deadline() {
+            return Ok(None);
+        }
+        // A node that was never up to date gets the same time to catch up. The age is read first:
+        // entries that are applied afterwards only make the state newer.
+        let age = self.app.store.staleness().unwrap_or(now - self.started);
+        // What is already here is sent even if the node's data is too old.
+        if self.has_pending() {
+            return Ok(self.due_bookmark(None));
+        }
+        let effective_age =
+            if self.feed.has_grace_period() { age.min(now - self.started) } else { age };
+        if effective_age > self.max_staleness {
+            return Err(StoreError::Stale { age });
+        }
+        self.next_check.as_mut().reset(now + STALENESS_CHECK_INTERVAL);
+        Ok(self.due_bookmark(Some(age)))
     }
 
     fn error_frames(&self, error: StoreError) -> Frames {
@@ -285,16 +313,19 @@ impl<F: Feed> FeedStream<F> {
         let cache = &self.app.caches.feeds;
         // Whether another stream has cached the chunk that this stream needs.
         let is_match = |it: &&CachedChunk| it.from == from && (it.is_full || it.next == end);
-        let name = self.feed.cache_key();
+        let name = self.feed.cache_key(id);
         if let Some(cached) = name.and_then(|it| lock(cache).get(it).filter(is_match).cloned()) {
-            return Ok((single_chunk(cached.bytes), Some(cached.next)));
+            let chunk =
+                if cached.id == id { cached.bytes } else { self.feed.with_id(cached.bytes, id) };
+            return Ok((single_chunk(chunk), Some(cached.next)));
         }
         let is_cacheable = name.is_some();
         let (mut chunks, next) = self.feed.read(id, from).await?;
         let first = chunks.next();
         let is_small = first.as_ref().is_some_and(|it| it.len() <= CACHED_CHUNK_MAX_BYTES);
         // A chunk without progress would match for ever.
-        let name = self.feed.cache_key().filter(|_| is_cacheable && is_small && next > Some(from));
+        let name =
+            self.feed.cache_key(id).filter(|_| is_cacheable && is_small && next > Some(from));
         let second = name.and_then(|_| chunks.next()).map(|it| self.budget.hold(it));
         if let (Some(name), Some(next), Some(first), None) = (name, next, &first, &second) {
             let mut newest = lock(cache);
@@ -302,7 +333,7 @@ impl<F: Feed> FeedStream<F> {
                 newest.clear();
             }
             let (is_full, bytes) = (next < end, first.clone());
-            newest.insert(name.to_owned(), CachedChunk { from, next, is_full, bytes });
+            newest.insert(name.to_owned(), CachedChunk { id, from, next, is_full, bytes });
         }
         Ok((Box::new(first.into_iter().chain(second).chain(chunks)), next))
     }

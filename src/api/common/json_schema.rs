@@ -40,10 +40,6 @@ pub(crate) fn array_of(items: Json) -> Json {
     [("type", json!("array")), ("items", items)].into_iter().collect()
 }
 
-pub(crate) fn nullable(schema: Json) -> Json {
-    [("anyOf", Json::Array(vec![schema, json!({"type": "null"})]))].into_iter().collect()
-}
-
 pub(crate) fn string_enum(values: &[&str]) -> Json {
     json!({"type": "string", "enum": values})
 }

@@ -30,7 +30,9 @@ pub(crate) async fn submit(
     let id = if let Command::Idempotent { id, .. } = command { Some(id) } else { None };
     let routing = Routing::new(options.deadline, &options.budget, bytes);
     let retry = if id.is_some() { Retry::IdempotentWrite } else { routing.retry };
-    let written = propose(app, command, options, &Routing { redirect, retry, ..routing }).await;
+    let routing = Routing { redirect, retry, ..routing };
+    // Boxed: each caller would copy it again.
+    let written = Box::pin(propose(app, command, options, &routing)).await;
     meter.set_result(&written);
     let written = written.map_err(|error| error.with_status_link(id));
     written.inspect_err(|error| log_failure(app, command, error.code()))

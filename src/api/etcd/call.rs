@@ -1,10 +1,12 @@
 //! The context of one call: its client, its deadline, and its ways to the store.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{self, HeaderMap, HeaderValue, Uri};
+use axum::http::{self, HeaderMap, HeaderValue};
 use bitacora_admission::Budget;
 use bitacora_state::command::txn::{TxnOpResult, TxnResult};
 use bitacora_state::command::{Command, Outcome};
@@ -55,8 +57,7 @@ pub(super) struct Call {
     pub encoding: Encoding,
     /// The encoded request. A call that only the leader serves is forwarded with these fields.
     pub body: Bytes,
-    uri: Uri,
-    headers: HeaderMap,
+    head: Arc<Parts>,
 }
 
 impl Call {
@@ -69,8 +70,7 @@ impl Call {
             trace: trace_context(&head),
             encoding: Encoding::from_headers(&head.headers),
             body: Bytes::new(),
-            uri: head.uri,
-            headers: head.headers,
+            head: Arc::new(head),
             app,
         }
     }
@@ -82,26 +82,37 @@ impl Call {
         request: Request,
     ) -> Result<(Self, T), ApiError> {
         let (head, body) = request.into_parts();
+        let mut call = Self::new(app, head);
+        let message = call.read_message(limit, body).await?;
+        Ok((call, message))
+    }
+
+    /// Takes the deadline of the request, and reads and decodes its only message.
+    pub(super) async fn read_message<T: Message>(
+        &mut self,
+        limit: BodyLimit,
+        body: Body,
+    ) -> Result<T, ApiError> {
+        let (app, head) = (&self.app, &*self.head);
         params::refuse_idempotency_key(&head.headers, "not possible here; use it with /v1/txn")?;
         let mut params = Params::parse(&head.uri)?;
         let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
         params.refuse_unknown(PARAMS)?;
         let (body, max_bytes) = match limit {
             BodyLimit::Large => {
-                (body::read(body, &head, &app, deadline).await?, app.config.limits.body_max_bytes)
+                (body::read(body, head, app, deadline).await?, app.config.limits.body_max_bytes)
             }
             BodyLimit::Small => {
-                (body::read_up_to(body, &head, SMALL_MAX_BYTES, deadline).await?, SMALL_MAX_BYTES)
+                (body::read_up_to(body, head, SMALL_MAX_BYTES, deadline).await?, SMALL_MAX_BYTES)
             }
         };
-        let call = Self::new(app, head);
         let length = body.len();
-        let mut body = call.encoding.decompress(body, max_bytes)?;
+        let mut body = self.encoding.decompress(body, max_bytes)?;
         if body.len() != length {
-            body = call.budget.acquire(body::charged_bytes(body.len()))?.attach(body);
+            body = self.budget.acquire(body::charged_bytes(body.len()))?.attach(body);
         }
-        let message = call.encoding.decode(&body)?;
-        Ok((Self { deadline, body, ..call }, message))
+        (self.deadline, self.body) = (deadline, body);
+        self.encoding.decode(&self.body)
     }
 
     /// Calls the handler of another method for the same client, with a new deadline.
@@ -122,14 +133,15 @@ impl Call {
 
     /// Makes this a call of another method, in case it is forwarded.
     pub(super) fn with_request(&self, method: Method, request: &impl Message) -> Self {
-        let uri = [ETCD_PREFIX, method.spec().path].concat().parse().unwrap_or_default();
-        Self { body: self.encoding.encode(request), uri, ..self.clone() }
+        let mut head = Parts::clone(&self.head);
+        head.uri = [ETCD_PREFIX, method.spec().path].concat().parse().unwrap_or_default();
+        Self { body: self.encoding.encode(request), head: Arc::new(head), ..self.clone() }
     }
 
     /// The id of the member that the client has called. For a forwarded call, that is the follower.
     pub(super) fn member_id(&self) -> u64 {
         let store = &self.app.store;
-        let follower = self.headers.get(FORWARDED_BY).and_then(|name| {
+        let follower = self.head.headers.get(FORWARDED_BY).and_then(|name| {
             let members = store.status().members;
             members.iter().find(|it| name == it.name.as_str()).map(|it| it.node)
         });
@@ -162,8 +174,8 @@ impl Call {
     pub(super) fn to_forward(&self, is_idempotent: bool) -> forward::Request<'_> {
         forward::Request {
             method: &http::Method::POST,
-            uri: &self.uri,
-            headers: &self.headers,
+            uri: &self.head.uri,
+            headers: &self.head.headers,
             body: self.body.clone(),
             trace: self.trace,
             deadline: self.deadline,

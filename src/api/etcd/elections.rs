@@ -135,7 +135,7 @@ impl Feed for Observer {
         self.encoding.content_type()
     }
 
-    fn cache_key(&self) -> Option<&str> {
+    fn cache_key(&self, _: SubscriptionId) -> Option<&str> {
         None
     }
 

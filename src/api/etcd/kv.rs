@@ -105,7 +105,8 @@ async fn with_fresh_state<T: Send + 'static>(
         read(store, budget)
     } else {
         let _waiter = budget.cancel_on_drop(store);
-        read::run_blocking(&call.app, &call.budget, call.deadline, |it| read(it, budget)).await?
+        let read = |store: &Store| read(store, budget);
+        Box::pin(read::run_blocking(&call.app, &call.budget, call.deadline, read)).await?
     };
     call.access.revalidate(&call.app)?;
     found

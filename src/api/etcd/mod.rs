@@ -1,7 +1,7 @@
 //! etcd's v3 API, as gRPC and as JSON.
 //!
 //! `dispatch` decodes a request, calls the handler of its method, and encodes the reply or the
-//! status. The handlers are grouped by service; `cluster` has most of Maintenance, and Auth.
+//! status. The handlers are grouped by service.
 
 mod budget;
 mod call;
@@ -28,11 +28,14 @@ mod watch;
 mod watch_events;
 mod write_response;
 
-use axum::extract::{Request, State};
+use std::future::ready;
+
+use axum::extract::Request;
 use axum::http::Uri;
 use axum::http::uri::PathAndQuery;
 use axum::response::Response;
 use bitacora_admission::Class;
+use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
 
 use self::call::Call;
 pub(super) use self::call::PARAMS;
@@ -68,59 +71,62 @@ fn find_method(uri: &Uri) -> Result<Method, ApiError> {
     Method::from_path(&params::path_suffix(uri, ETCD_PREFIX))
 }
 
-/// `POST /v3/{call}`.
-pub(super) async fn handle(State(app): State<App>, request: Request) -> Response {
-    let encoding = Encoding::from_headers(request.headers());
-    let result = match find_method(request.uri()) {
-        Ok(method) => dispatch(app, method, request).await.map_err(|it| it.for_method(method)),
-        Err(error) => {
-            // With an unread body, HTTP/2 resets the stream, and the client may lose the error.
-            let _ = Call::read_request::<proto::Empty>(app, BodyLimit::Small, request).await;
-            Err(error.into())
-        }
+/// `POST /v3/{call}`. Each method has a future of its own size.
+pub(super) fn handle(request: Request, app: App) -> BoxFuture<'static, Response> {
+    let method = match find_method(request.uri()) {
+        Ok(method) => method,
+        Err(error) => return refuse(app, request, error.into()).boxed(),
     };
-    result.unwrap_or_else(|status| status.into_response(encoding))
+    let is_leaderless = call::requires_leader(request.headers()) && !app.store.has_leader();
+    let rpc = Incoming { app, method, request };
+    if is_leaderless {
+        return rpc.serve_raw(|_, _| ready(Err(StoreError::NoLeader.into())));
+    }
+    dispatch(rpc)
 }
 
-async fn dispatch(app: App, method: Method, request: Request) -> Result<Response, Status> {
-    if call::requires_leader(request.headers()) && !app.store.has_leader() {
-        return Err(StoreError::NoLeader.into());
-    }
-    let rpc = Incoming { app, method, request };
-    match method {
-        Method::Range => rpc.serve(kv::range).await,
-        Method::Put => rpc.serve(kv::put).await,
-        Method::DeleteRange => rpc.serve(kv::delete_range).await,
-        Method::Txn => rpc.serve(kv::txn).await,
-        Method::Compact => rpc.serve(kv::compact).await,
-        Method::Watch => Box::pin(watch::watch(rpc.app, rpc.request)).await,
-        Method::LeaseGrant => rpc.serve(leases::grant).await,
-        Method::LeaseRevoke => rpc.serve(leases::revoke).await,
+async fn refuse(app: App, request: Request, status: Status) -> Response {
+    let encoding = Encoding::from_headers(request.headers());
+    // With an unread body, HTTP/2 resets the stream, and the client may lose the error.
+    let _ = Call::read_request::<proto::Empty>(app, BodyLimit::Small, request).await;
+    status.into_response(encoding)
+}
+
+fn dispatch(rpc: Incoming) -> BoxFuture<'static, Response> {
+    match rpc.method {
+        Method::Range => rpc.serve(kv::range),
+        Method::Put => rpc.serve(kv::put),
+        Method::DeleteRange => rpc.serve(kv::delete_range),
+        Method::Txn => rpc.serve(kv::txn),
+        Method::Compact => rpc.serve(kv::compact),
+        Method::Watch => rpc.serve_raw(watch::watch),
+        Method::LeaseGrant => rpc.serve(leases::grant),
+        Method::LeaseRevoke => rpc.serve(leases::revoke),
         Method::LeaseKeepAlive if grpc::is_stream(&rpc.request) => {
-            leases::keep_alive_stream(rpc.app, rpc.request)
+            rpc.serve_raw(|app, request| ready(leases::keep_alive_stream(app, request)))
         }
-        Method::LeaseKeepAlive => rpc.serve(leases::keep_alive).await,
-        Method::LeaseKeepAliveBatch => rpc.serve(leases::keep_alive_batch).await,
-        Method::LeaseTimeToLive => rpc.serve(leases::time_to_live).await,
-        Method::LeaseLeases => rpc.serve(leases::list).await,
-        Method::MemberList => rpc.serve(members::list).await,
-        Method::MemberRemove => rpc.serve(members::remove).await,
-        Method::MoveLeader => rpc.serve(members::move_leader).await,
-        Method::Snapshot => rpc.serve(snapshot::snapshot).await,
-        Method::HealthCheck => rpc.serve(cluster::check_health).await,
-        Method::Alarm => rpc.serve(cluster::alarm).await,
-        Method::Status => rpc.serve(cluster::status).await,
-        Method::Defragment => rpc.serve(cluster::defragment).await,
-        Method::HashKv | Method::Hash => rpc.serve(cluster::hash_kv).await,
-        Method::Authenticate => Box::pin(cluster::authenticate(rpc.app, rpc.request)).await,
-        Method::AuthStatus => rpc.serve(cluster::auth_status).await,
-        Method::Lock => rpc.serve(locks::lock).await,
-        Method::Unlock => rpc.serve(locks::unlock).await,
-        Method::Campaign => rpc.serve(elections::campaign).await,
-        Method::Proclaim => rpc.serve(elections::proclaim).await,
-        Method::Leader => rpc.serve(elections::leader).await,
-        Method::Observe => Box::pin(elections::observe(rpc.app, rpc.request)).await,
-        Method::Resign => rpc.serve(elections::resign).await,
+        Method::LeaseKeepAlive => rpc.serve(leases::keep_alive),
+        Method::LeaseKeepAliveBatch => rpc.serve(leases::keep_alive_batch),
+        Method::LeaseTimeToLive => rpc.serve(leases::time_to_live),
+        Method::LeaseLeases => rpc.serve(leases::list),
+        Method::MemberList => rpc.serve(members::list),
+        Method::MemberRemove => rpc.serve(members::remove),
+        Method::MoveLeader => rpc.serve(members::move_leader),
+        Method::Snapshot => rpc.serve(snapshot::snapshot),
+        Method::HealthCheck => rpc.serve(cluster::check_health),
+        Method::Alarm => rpc.serve(cluster::alarm),
+        Method::Status => rpc.serve(cluster::status),
+        Method::Defragment => rpc.serve(cluster::defragment),
+        Method::HashKv | Method::Hash => rpc.serve(cluster::hash_kv),
+        Method::Authenticate => rpc.serve_raw(cluster::authenticate),
+        Method::AuthStatus => rpc.serve(cluster::auth_status),
+        Method::Lock => rpc.serve(locks::lock),
+        Method::Unlock => rpc.serve(locks::unlock),
+        Method::Campaign => rpc.serve(elections::campaign),
+        Method::Proclaim => rpc.serve(elections::proclaim),
+        Method::Leader => rpc.serve(elections::leader),
+        Method::Observe => rpc.serve_raw(elections::observe),
+        Method::Resign => rpc.serve(elections::resign),
     }
 }
 
@@ -133,18 +139,37 @@ struct Incoming {
 
 impl Incoming {
     /// Serves a method that has one request and one response.
-    async fn serve<Q: Message, R: Message, F>(
+    fn serve<Q: Message, R: Message, F>(
         self,
-        handler: impl FnOnce(Call, Q) -> F,
-    ) -> Result<Response, Status>
+        handler: fn(Call, Q) -> F,
+    ) -> BoxFuture<'static, Response>
     where
-        F: Future<Output = Result<Reply<R>, Status>>,
+        F: Future<Output = Result<Reply<R>, Status>> + Send + 'static,
     {
-        let (call, request) =
-            Call::read_request(self.app.clone(), self.method.spec().body, self.request).await?;
+        let Self { app, method, request } = self;
+        let (head, body) = request.into_parts();
+        let mut call = Call::new(app.clone(), head);
         let encoding = call.encoding;
-        // Boxed: otherwise each request would allocate the size of the largest handler.
-        let reply = Box::pin(handler(call, request)).await?;
-        reply.into_response(&self.app, self.method, encoding).await
+        let respond = Box::pin(async move {
+            let request = call.read_message(method.spec().body, body).await?;
+            let reply = handler(call, request).await?;
+            reply.into_response(&app, method, encoding).await
+        });
+        respond
+            .unwrap_or_else(move |status| status.for_method(method).into_response(encoding))
+            .boxed()
+    }
+
+    /// Serves a method whose handler reads the body.
+    fn serve_raw<F>(self, handler: fn(App, Request) -> F) -> BoxFuture<'static, Response>
+    where
+        F: Future<Output = Result<Response, Status>> + Send + 'static,
+    {
+        let Self { app, method, request } = self;
+        let encoding = Encoding::from_headers(request.headers());
+        Box::pin(async move {
+            let result = handler(app, request).await;
+            result.unwrap_or_else(|status| status.for_method(method).into_response(encoding))
+        })
     }
 }

@@ -61,7 +61,7 @@ impl<T: Message> Reply<T> {
             Some(budget) if budget.estimated_bytes() > INLINE_MAX_BYTES => {
                 // Each thread keeps memory of its own. After a write, this must not fail.
                 let deadline = Instant::now() + app.config.limits.request_timeout;
-                let _permit = budget.acquire_scan(deadline).await;
+                let _permit = Box::pin(budget.acquire_scan(deadline)).await;
                 // The budget ends with the message. Then the server charges the body.
                 let body = app.tasks.spawn_blocking("etcd-encode", move || (encode(), budget));
                 body.await.map_err(|error| StoreError::Internal { reason: error.to_string() })?.0

@@ -29,7 +29,7 @@ use super::proto::{
 };
 use super::status::Status;
 use super::translate::range::{self, to_i64};
-use super::watch_events::EventFormat;
+use super::watch_events::{EventFormat, with_watch_id};
 use crate::api::App;
 use crate::api::common::auth::access::{Access, RequestedKeys};
 use crate::api::common::budget::request_budget;
@@ -84,8 +84,6 @@ struct WatchStream {
     watches: BTreeMap<i64, Watch>,
     /// The ids that the node chooses are not used again: a client may still cancel an old watch.
     next_id: i64,
-    /// Identifies the only watch.
-    name: Option<String>,
     /// The client wants to know up to which revision it has all changes.
     wants_progress: bool,
     /// The client wants to know if the node has no leader.
@@ -97,6 +95,7 @@ struct WatchStream {
 struct Watch {
     keys: KeyRange,
     format: EventFormat,
+    cache_key: String,
     start_revision: i64,
     wants_bookmarks: bool,
     /// The watch began in the past. Until it has caught up, a response has many revisions.
@@ -120,7 +119,6 @@ impl WatchStream {
             request: None,
             watches: BTreeMap::new(),
             next_id: 0,
-            name: None,
             wants_progress: false,
             needs_leader: false,
             is_broken: false,
@@ -192,15 +190,22 @@ impl WatchStream {
         }
         // The watch, its topic and the tree of idle subscriptions each have the bounds.
         let bounds = keys.start.len() + keys.end.as_ref().map_or(0, Vec::len);
-        let permit = self.budget.acquire(WATCH_BYTES + 3 * bounds)?;
         let WatchCreateRequest { watch_id: id, start_revision, progress_notify, .. } = request;
         let from = range::revision_index(start_revision).unwrap_or(now);
         let format = EventFormat::new(&request, self.encoding);
-        self.name = self.watches.is_empty().then(|| format!("etcd {keys:?} {format:?}"));
+        let cache_key = format.cache_key(&keys);
+        let permit = self.budget.acquire(WATCH_BYTES + 3 * bounds + cache_key.capacity())?;
         subscriber.subscribe(id, keys.clone(), from);
         let (wants_bookmarks, is_behind) = (progress_notify, from < now);
-        let watch =
-            Watch { keys, format, start_revision, wants_bookmarks, is_behind, _permit: permit };
+        let watch = Watch {
+            keys,
+            format,
+            cache_key,
+            start_revision,
+            wants_bookmarks,
+            is_behind,
+            _permit: permit,
+        };
         self.watches.insert(id, watch);
         Ok(WatchResponse { created: true, ..self.response(id, revision) })
     }
@@ -267,9 +272,12 @@ impl Feed for WatchStream {
         self.encoding.content_type()
     }
 
-    fn cache_key(&self) -> Option<&str> {
-        let is_shared = self.watches.len() == 1 && self.watches.values().all(|it| !it.is_behind);
-        self.name.as_deref().filter(|_| is_shared)
+    fn cache_key(&self, id: SubscriptionId) -> Option<&str> {
+        self.watches.get(&id).filter(|watch| !watch.is_behind).map(|watch| watch.cache_key.as_str())
+    }
+
+    fn with_id(&self, chunk: Bytes, id: SubscriptionId) -> Bytes {
+        with_watch_id(&chunk, id)
     }
 
     /// gRPC streams share a connection, so their chunks are already sent together.

@@ -6,12 +6,13 @@
 
 use std::collections::VecDeque;
 
+use bitacora_state::command::txn::KeyRange;
 use bitacora_types::{Index, KeyEntry};
 use bytes::Bytes;
 use itertools::Either;
 
 use super::call::header;
-use super::encoding::Encoding;
+use super::encoding::{Encoding, PREFIX_BYTES};
 use super::large_message;
 use super::proto::event::EventType;
 use super::proto::watch_create_request::Filter;
@@ -49,6 +50,16 @@ impl EventFormat {
             has_previous: request.prev_kv,
             has_fragments: request.fragment,
         }
+    }
+
+    /// Watches with the same key have the same responses, except for [`with_watch_id`].
+    pub(super) fn cache_key(self, keys: &KeyRange) -> String {
+        let flags =
+            [self.has_puts, self.has_deletes, self.has_previous, self.has_fragments].map(u8::from);
+        let id = (self.encoding == Encoding::Json).then_some(self.watch_id);
+        let (start, end) =
+            (keys.start.escape_ascii(), keys.end.as_deref().unwrap_or_default().escape_ascii());
+        format!("etcd {flags:?} {id:?} {start}\n{end}")
     }
 
     /// One response for each revision, or with `batch_revision` one for all of them. Each is built
@@ -131,6 +142,33 @@ impl EventFormat {
             r#type: kind.into(),
             kv: Some(kv),
             prev_kv: self.previous(change).map(to_key_value),
+        }
+    }
+}
+
+/// The gRPC frame of a response, for another watch. In protobuf, the last value of a field counts.
+pub(super) fn with_watch_id(frame: &[u8], watch_id: i64) -> Bytes {
+    let mut field = Vec::new();
+    prost::encoding::int64::encode(2, &watch_id, &mut field);
+    let message = frame.get(PREFIX_BYTES..).unwrap_or_default();
+    let length = u32::try_from(message.len() + field.len()).unwrap_or(u32::MAX);
+    [&[0], &length.to_be_bytes()[..], message, &field].concat().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_encoded_response_can_be_sent_to_another_watch() {
+        let response = |watch_id| WatchResponse {
+            watch_id,
+            events: vec![Event::default()],
+            ..WatchResponse::default()
+        };
+        for (first, second) in [(0, 300), (7, 0), (1, -5)] {
+            let frame = with_watch_id(&Encoding::Grpc.encode_stream_item(&response(first)), second);
+            assert_eq!(Encoding::Grpc.decode::<WatchResponse>(&frame).unwrap(), response(second));
         }
     }
 }

@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use bitacora_admission::{Account, Budget, Class, Exhausted, Permit, Resource, Scheduled, Tenant};
 use bitacora_types::TokenName;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http_body::{Frame, SizeHint};
 
 use crate::api::App;
@@ -34,38 +35,49 @@ pub(super) struct Client {
     pub address: IpAddr,
 }
 
-/// Runs a handler, or returns `refusal`, within the share of the request's tenant.
-pub(super) async fn run<F: Future<Output = Response>>(
-    app: &App,
-    class: Class,
-    (mut request, refusal): (Request, Option<ApiError>),
-    handler: impl FnOnce(Request) -> F,
-) -> Response {
+/// A request that has the budget of its tenant.
+pub(super) struct Admitted {
+    access: Access,
+    budget: Budget,
+    is_safe: bool,
+    is_exempt: bool,
+}
+
+pub(super) fn attach_budget(app: &App, class: Class, request: &mut Request) -> Admitted {
     let access = Access::from_extensions(app, request.extensions());
-    let (tenant, is_safe) = (tenant(&access, &request), request.method().is_safe());
+    let (tenant, is_safe) = (tenant(&access, request), request.method().is_safe());
     let budget = match request.extensions().get() {
         Some(Client { account, .. }) => account.budget(tenant, class),
         None => app.admission.open_account(tenant.clone()).budget(tenant, class),
     };
     let is_exempt = MEMORY_EXEMPT_PATHS.contains(&request.uri().path());
-    let admit = if is_exempt { Budget::check_share } else { Budget::admit };
     request.extensions_mut().insert(budget.clone());
+    Admitted { access, budget, is_safe, is_exempt }
+}
+
+/// Runs a handler, or returns its refusal, within the share of the request's tenant.
+pub(super) async fn run(
+    app: &App,
+    Admitted { access, budget, is_safe, is_exempt }: Admitted,
+    handling: Result<BoxFuture<'_, Response>, ApiError>,
+) -> Response {
+    let admit = if is_exempt { Budget::check_share } else { Budget::admit };
     // A write may have been proposed.
     let interrupted = |error: ApiError| {
         if is_safe { error } else { error.with_outcome(WriteOutcome::Unknown) }.into_response()
     };
     let respond = pin!(async {
         // In its turn, so that each request of a burst sees what those before it have taken.
-        let refusal = refusal.or_else(|| admit(&budget).err().map(refusal_error));
-        let response = match (refusal, &access) {
-            (Some(refusal), _) => return refusal.into_response(),
+        let handling = handling.and_then(|it| admit(&budget).map(|()| it).map_err(refusal_error));
+        let response = match (handling, &access) {
+            (Err(refusal), _) => return refusal.into_response(),
             // Both branches are cancel-safe, as when the client disconnects.
-            (None, Access::Token(..)) => tokio::select! {
+            (Ok(handling), Access::Token(..)) => tokio::select! {
                 biased;
-                response = handler(request) => response,
+                response = handling => response,
                 error = access.wait_until_revoked(app) => return interrupted(error.into()),
             },
-            (None, _) => handler(request).await,
+            (Ok(handling), _) => handling.await,
         };
         charge_response(&budget, response).unwrap_or_else(|error| {
             // Clients take a 503 for a write that was not applied.

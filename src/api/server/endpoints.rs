@@ -418,10 +418,10 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .responses(&[(200, TEXT, "Text"), (200, "application/openmetrics-text", "Text")])
         .errors(&[]),
     // For clients of etcd.
-    post("/v3/auth/authenticate", Public, handler!(etcd::handle), "Checks a token")
+    post("/v3/auth/authenticate", Public, etcd::handle, "Checks a token")
         .optional_body(&[(JSON, "EtcdRequest")])
         .responses(ETCD_RESPONSES),
-    post("/v3/{call}", Authenticated, handler!(etcd::handle), "etcd's API as JSON: docs/etcd.md")
+    post("/v3/{call}", Authenticated, etcd::handle, "etcd's API as JSON: docs/etcd.md")
         .query(etcd::PARAMS)
         .optional_body(&[(JSON, "EtcdRequest")])
         .responses(ETCD_RESPONSES)

@@ -3,6 +3,7 @@
 
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 
 use axum::Router;
 use axum::extract::{Request, State};
@@ -11,7 +12,6 @@ use axum::http::{HeaderName, HeaderValue, Method, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, on, post};
 use bitacora_admission::{Class, Exhausted};
-use bitacora_faults::PanicSite;
 use bitacora_os::process;
 use bitacora_peer::Rpc;
 use bitacora_telemetry::traces::TraceId;
@@ -186,7 +186,7 @@ async fn serve(
     app: App,
     route: &'static str,
     (permission, class): Rules,
-    handler: impl Fn(Request, App) -> BoxFuture<'static, Response>,
+    handler: impl Fn(Request, App) -> BoxFuture<'static, Response> + Send,
     mut request: Request,
 ) -> Response {
     let app = &app;
@@ -210,29 +210,34 @@ async fn serve(
         process::sleep_blocking(injector.faults.pause_remaining());
     }
     let mut is_unauthenticated = true;
-    let respond = async {
-        let refused = check_request(app, route, permission, &mut request).await;
-        is_unauthenticated =
-            matches!(Access::from_extensions(app, request.extensions()), Access::Anonymous);
-        let handle = async |request| {
-            let Some(injector) = &app.fault_injector else { return run_handler(request).await };
-            if endpoint.endpoint.is_traced {
-                injector.faults.panic_if_injected(PanicSite::Request);
-                injector.faults.panic_if_injected(PanicSite::Lock);
-            }
-            Box::pin(faults::serve_with_link_faults(injector, request, run_handler)).await
-        };
-        match class {
+    // Pinned, and with boxes instead of requests: each layer copies the future that it wraps.
+    let response = {
+        let respond = pin!(async {
+            let refused = check_request(app, route, permission, &mut request).await;
+            is_unauthenticated =
+                matches!(Access::from_extensions(app, request.extensions()), Access::Anonymous);
             // Messages of other nodes wait for nothing.
-            None if refused.is_none() && app.auth.may_act_as_node(request.extensions()) => {
-                handle(request).await
+            let is_message = class.is_none()
+                && refused.is_none()
+                && app.auth.may_act_as_node(request.extensions());
+            let handle = |request| match &app.fault_injector {
+                None => run_handler(request),
+                Some(injector) => faults::serve_with_faults(
+                    injector,
+                    endpoint.endpoint.is_traced,
+                    request,
+                    run_handler,
+                )
+                .boxed(),
+            };
+            if is_message {
+                return handle(request).await;
             }
-            class => {
-                admit::run(app, class.unwrap_or(Class::Regular), (request, refused), handle).await
-            }
-        }
+            let admitted = admit::attach_budget(app, class.unwrap_or(Class::Regular), &mut request);
+            admit::run(app, admitted, refused.map_or_else(|| Ok(handle(request)), Err)).await
+        });
+        AssertUnwindSafe(respond).catch_unwind().instrument(traced.span.clone()).await
     };
-    let response = AssertUnwindSafe(respond).catch_unwind().instrument(traced.span.clone()).await;
     let mut response = response.unwrap_or_else(|_| panic_error().into_response());
     if !method.is_safe() {
         amend_error(&mut response, ApiError::with_default_outcome);

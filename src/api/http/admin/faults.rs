@@ -215,11 +215,16 @@ async fn wait_for_end(faults: &Faults, number: u64, stop: &StopToken) {
 }
 
 /// Serves a request. An injected fault may delay or drop one that another node has forwarded.
-pub(crate) async fn serve_with_link_faults<F: Future<Output = Response>>(
+pub(crate) async fn serve_with_faults<F: Future<Output = Response>>(
     injector: &FaultInjector,
+    may_panic: bool,
     request: Request,
     handler: impl FnOnce(Request) -> F,
 ) -> Response {
+    if may_panic {
+        injector.faults.panic_if_injected(PanicSite::Request);
+        injector.faults.panic_if_injected(PanicSite::Lock);
+    }
     let Some(from) = request.headers().get(FORWARDED_BY) else { return handler(request).await };
     let from = from.to_str().unwrap_or_default().to_owned();
     let lost = || ApiError::new(ErrorCode::NotReady, "an injected fault dropped this request");

@@ -173,7 +173,7 @@ impl Feed for LogFeed {
         self.encoder.framing.error_frame(error)
     }
 
-    fn cache_key(&self) -> Option<&str> {
+    fn cache_key(&self, _: SubscriptionId) -> Option<&str> {
         Some(&self.name)
     }
 

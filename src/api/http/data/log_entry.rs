@@ -132,7 +132,7 @@ fn operation_json(txn_op: &TxnOp) -> LoggedOperation {
 
 fn target_json(keys: &KeyRange) -> Target {
     let mut json = Target::default();
-    if let Some(key) = keys.single_key().filter(|key| !key.is_empty()) {
+    if let Some(key) = keys.single_key() {
         json.item = key_item(key);
     } else if *keys == KeyRange::prefix(keys.start.clone()) {
         (json.prefix, json.prefix_base64) = text_or_base64(&keys.start);

@@ -128,7 +128,7 @@ impl Feed for WatchFeed {
         self.framing.error_frame(error)
     }
 
-    fn cache_key(&self) -> Option<&str> {
+    fn cache_key(&self, _: SubscriptionId) -> Option<&str> {
         Some(&self.name)
     }
 
