@@ -5,10 +5,10 @@ use std::io::{self, BufRead};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use bitacora_cli::curl::shell_quote;
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
 use bitacora_cli::options::parse_url;
+use bitacora_cli::output::shell_quote;
 use bitacora_cli::output::{self, OutputFormat};
 use bitacora_client::tools::authority;
 use bitacora_config::{MEMORY_MIN_BYTES, MEMORY_PER_STATE_BYTE, describe_oversized_state, load};

@@ -12,7 +12,7 @@ use rustls::{CertificateError, ClientConfig, InvalidMessage, RootCertStore};
 use rustls_platform_verifier::BuilderVerifierExt;
 
 use crate::ca_verifier::CaVerifier;
-use crate::error::Error;
+use crate::error::{Error, TLS_FAILED};
 
 /// The token that a client sends, and the CA with which it verifies the nodes.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -95,9 +95,6 @@ fn root_store(ca: &str) -> Result<RootCertStore, Error> {
     }
     if root_store.is_empty() { Err(invalid_ca()) } else { Ok(root_store) }
 }
-
-/// The prefix of every TLS error message.
-pub(crate) const TLS_FAILED: &str = "TLS error: ";
 
 /// Returns a message with a hint if a connection failed because of TLS.
 pub(crate) fn describe_tls_error(error: &(dyn StdError + 'static)) -> Option<String> {

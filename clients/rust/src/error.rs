@@ -2,7 +2,6 @@
 
 use std::fmt::Display;
 
-use crate::credentials::TLS_FAILED;
 use bitacora_api::{Outcome, Problem};
 
 /// What kind of request it is.
@@ -230,6 +229,9 @@ fn format_unknown_outcome(url: &str, kind: RequestKind) -> String {
     };
     format!("{}; {command} shows it", describe_outcome(Outcome::Unknown, kind))
 }
+
+/// The prefix of every TLS error message.
+pub(crate) const TLS_FAILED: &str = "TLS error: ";
 
 #[cfg(test)]
 mod tests {

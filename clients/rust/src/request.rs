@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
+use reqwest::Method;
 
-use crate::client::Method;
 use crate::error::RequestKind;
 
 /// Encodes everything but the unreserved characters of RFC 3986.

@@ -9,7 +9,7 @@ use bitacora_types::BODY_MAX_BYTES;
 use bytes::Bytes;
 
 use super::error::CliError;
-use super::output;
+use super::output::{self, shell_quote};
 
 /// The source of a request body.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,15 +94,6 @@ pub fn curl_command_with_body(
     }));
     words.push(shell_quote(&format!("{node}{}", request.target())));
     words.join(" ")
-}
-
-/// Quotes a word for a POSIX shell.
-pub fn shell_quote(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@=%+,".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]

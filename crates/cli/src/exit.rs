@@ -5,8 +5,6 @@ use std::process::{ExitCode, ExitStatus};
 
 use bitacora_os::signal::{StopSignal, wait_for_stop_signal};
 
-use super::error::CliError;
-
 /// The exit status of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
@@ -89,9 +87,9 @@ impl From<StopSignal> for Exit {
 
 /// Runs a long command until a stop signal arrives, then drops its resources, such as a temporary
 /// file. PID 1 of a container terminates only this way.
-pub async fn run_until_signal(
-    command: impl Future<Output = Result<Exit, CliError>>,
-) -> Result<Exit, CliError> {
+pub async fn run_until_signal<E>(
+    command: impl Future<Output = Result<Exit, E>>,
+) -> Result<Exit, E> {
     // Cancel-safe: the process ends.
     tokio::select! {
         done = command => done,

@@ -11,10 +11,11 @@ use bitacora_types::{Key, LeaseId};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde_json::json;
 
-use super::curl::{BodySource, curl_command_with_body, shell_quote};
+use super::curl::{BodySource, curl_command_with_body};
 use super::error::CliError;
 use super::exit::Exit;
 use super::options::{ClientArgs, parse_acks};
+use super::output::shell_quote;
 use super::output::{self, OutputFormat, escape_and_truncate, or_dash};
 
 /// The help of `--at`.

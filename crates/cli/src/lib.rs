@@ -3,6 +3,7 @@
 
 pub mod bench;
 pub mod cluster;
+mod credentials;
 pub mod curl;
 pub mod doctor;
 pub mod error;

@@ -8,10 +8,11 @@ use bitacora_client::{Client, Error, Request, Response};
 use bitacora_types::{NodeUrl, parse_duration};
 use serde::de::DeserializeOwned;
 
-use super::curl::{curl_command, shell_quote};
+use super::credentials::resolve_urls_and_credentials;
+use super::curl::curl_command;
 use super::error::CliError;
 use super::exit::Exit;
-use super::login;
+use super::output::shell_quote;
 use super::output::{self, OutputFormat};
 
 /// The output format of a command that sends no request.
@@ -129,7 +130,7 @@ impl ClientArgs {
 
 /// The client for the nodes that the user has named, or else for those of the login.
 pub fn build_client(named: &[String], timeout: Duration) -> Result<Client, Error> {
-    let (urls, credentials) = login::resolve_urls_and_credentials(named)?;
+    let (urls, credentials) = resolve_urls_and_credentials(named)?;
     Ok(Client::with_credentials(urls, timeout, credentials)?
         .with_warning_handler(output::print_stderr))
 }

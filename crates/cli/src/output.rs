@@ -7,8 +7,6 @@
 use std::io::{self, ErrorKind, Write};
 use std::sync::OnceLock;
 
-use super::curl::shell_quote;
-
 static IS_COMMAND: OnceLock<fn(&str) -> bool> = OnceLock::new();
 
 /// Sets how to recognise a subcommand. In messages, `bitacora COMMAND` then gets the path with
@@ -144,6 +142,15 @@ pub fn format_utc(unix_ms: u64) -> String {
 pub fn format_time_of_day(unix_ms: u64) -> String {
     let (hour, minute, second) = bitacora_os::clock::utc_from_millis(unix_ms).as_hms();
     format!("{hour:02}:{minute:02}:{second:02}")
+}
+
+/// Quotes a word for a POSIX shell.
+pub fn shell_quote(word: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@=%+,".contains(c);
+    if !word.is_empty() && word.chars().all(plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]

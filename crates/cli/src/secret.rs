@@ -6,16 +6,17 @@ use std::io::{self, IsTerminal};
 use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
 
-use bitacora_client::Credentials;
-use bitacora_os::disk::{SystemDisk, read_file, replace_file};
-use bitacora_security::secret::{Secret, generate};
+use bitacora_os::disk::{SystemDisk, replace_file};
+use bitacora_security::secret::generate;
 use serde_json::json;
 
-use super::curl::shell_quote;
+use super::credentials::parse_secret;
+use super::credentials::{admin_credentials, read_secret};
 use super::error::CliError;
 use super::exit::Exit;
 use super::options::OutputArgs;
 use super::output;
+use super::output::shell_quote;
 
 /// The end of a key in the file.
 const PEM_KEY_FOOTER: &str = "-----END PRIVATE KEY-----";
@@ -87,7 +88,7 @@ pub fn secret(SecretArgs { command, format }: SecretArgs) -> Result<Exit, CliErr
         SecretCommand::New { file: None } => print("secret", &new_key()?),
         SecretCommand::New { file: Some(file) } => report(&file, create_if_missing(&file)?),
         SecretCommand::Ca(FileArgs { file }) => {
-            print("ca", &read(&file)?.ca_bundle_pem());
+            print("ca", &read_secret(&file)?.ca_bundle_pem());
             if io::stdout().is_terminal() {
                 output::print_stderr(
                     "this is for curl --cacert and BITACORA_CA_FILE. Never add it to the system \
@@ -105,23 +106,6 @@ pub fn secret(SecretArgs { command, format }: SecretArgs) -> Result<Exit, CliErr
     Ok(Exit::Ok)
 }
 
-/// The admin token and the CA of the secret in a file.
-pub fn admin_credentials(file: &Path) -> Result<Credentials, CliError> {
-    let secret = read(file)?;
-    let token = secret.keys().first().map(|key| key.admin_token().as_str().to_owned());
-    Ok(Credentials { token, ca: Some(secret.ca_bundle_pem()) })
-}
-
-fn read(file: &Path) -> Result<Secret, CliError> {
-    let with_path = |error| CliError::io(format!("cannot read {}", file.display()), error);
-    parse(file, &read_file(file).map_err(with_path)?)
-}
-
-fn parse(file: &Path, text: &[u8]) -> Result<Secret, CliError> {
-    let with_path = |error| CliError::Other(format!("{}: {error}", file.display()));
-    Secret::parse(text).map_err(with_path)
-}
-
 fn new_key() -> Result<String, CliError> {
     generate().map_err(|error| CliError::Other(format!("cannot generate a key: {error}")))
 }
@@ -130,7 +114,7 @@ fn new_key() -> Result<String, CliError> {
 fn create_if_missing(file: &Path) -> Result<String, CliError> {
     let name = file.display();
     if fs::symlink_metadata(file).is_ok() {
-        read(file)?;
+        read_secret(file)?;
         return Ok(format!("{name} already contains a secret; keeping it"));
     }
     write(file, &new_key()?)?;
@@ -158,7 +142,7 @@ enum RotationStep {
 fn rotate(file: &Path, step: RotationStep) -> Result<String, CliError> {
     let failed = |error| CliError::io(format!("cannot read {}", file.display()), error);
     let text = fs::read_to_string(file).map_err(failed)?;
-    parse(file, text.as_bytes())?;
+    parse_secret(file, text.as_bytes())?;
     let changed = apply_rotation_step(step, &text, new_key()?).map_err(|reason| {
         let reason = format!("{}: {reason}; nothing was changed", file.display());
         CliError::Other(reason)

@@ -5,17 +5,19 @@
 //! cluster. Those for clients are valid for 90 days, because libraries and browsers refuse
 //! long-lived ones.
 
+use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
+use aws_lc_rs::{digest, hkdf};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, Error,
-    ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, SanType, SerialNumber, date_time_ymd,
+    ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SerialNumber,
+    date_time_ymd,
 };
 use rustls::pki_types::CertificateDer;
 
-use super::secret::{KeyId, admin_token};
 use super::token::TokenText;
 
 /// The name in all certificates between nodes. Nodes have many addresses, and some change, so a
@@ -112,4 +114,34 @@ fn params(name: &str) -> CertificateParams {
     params.not_before = date_time_ymd(2020, 1, 1);
     params.not_after = date_time_ymd(2099, 12, 31);
     params
+}
+
+/// The fingerprint of a key: the first bytes of the SHA-256 of its public key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeyId([u8; 4]);
+
+impl fmt::Display for KeyId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:08x}", u32::from_be_bytes(self.0))
+    }
+}
+
+impl KeyId {
+    fn from_key(key: &KeyPair) -> Self {
+        let hash = digest::digest(&digest::SHA256, key.der_bytes());
+        Self(hash.as_ref().first_chunk().copied().unwrap_or_default())
+    }
+}
+
+/// Derives the admin token from a key. It has all rights, and the id 0.
+fn admin_token(key: &KeyPair) -> TokenText {
+    let salt = hkdf::Salt::new(hkdf::HKDF_SHA256, b"bitacora admin token");
+    let mut secret = [0; 32];
+    // Fails only if the output were longer than 8,160 bytes.
+    let filled = salt
+        .extract(key.serialized_der())
+        .expand(&[], hkdf::HKDF_SHA256)
+        .and_then(|okm| okm.fill(&mut secret));
+    debug_assert!(filled.is_ok(), "HKDF gives 32 bytes");
+    TokenText::new(0, &secret)
 }

@@ -4,16 +4,14 @@
 //! The first key signs the node's certificates. All keys are trusted, so that a secret can be
 //! rotated without downtime.
 
-use std::fmt;
 use std::path::Path;
 
-use aws_lc_rs::{digest, hkdf};
-use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData};
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::pki_types::pem::PemObject;
 
 use super::certificates::CertificateAuthority;
-use super::token::TokenText;
+pub use super::certificates::KeyId;
 
 /// Maximum number of keys in the file. A third one would be a forgotten one.
 const KEYS_MAX: usize = 2;
@@ -48,23 +46,6 @@ pub enum SecretError {
     TooManyKeys(usize),
     #[error("the same key appears twice; remove one of them")]
     DuplicateKey,
-}
-
-/// The fingerprint of a key: the first bytes of the SHA-256 of its public key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeyId([u8; 4]);
-
-impl fmt::Display for KeyId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:08x}", u32::from_be_bytes(self.0))
-    }
-}
-
-impl KeyId {
-    pub(super) fn from_key(key: &KeyPair) -> Self {
-        let hash = digest::digest(&digest::SHA256, key.der_bytes());
-        Self(hash.as_ref().first_chunk().copied().unwrap_or_default())
-    }
 }
 
 /// Generates a secret and returns the contents of its file.
@@ -110,19 +91,6 @@ impl Secret {
     pub fn ca_bundle_pem(&self) -> String {
         self.keys.iter().map(CertificateAuthority::pem).collect()
     }
-}
-
-/// Derives the admin token from a key. It has all rights, and the id 0.
-pub(super) fn admin_token(key: &KeyPair) -> TokenText {
-    let salt = hkdf::Salt::new(hkdf::HKDF_SHA256, b"bitacora admin token");
-    let mut secret = [0; 32];
-    // Fails only if the output were longer than 8,160 bytes.
-    let filled = salt
-        .extract(key.serialized_der())
-        .expand(&[], hkdf::HKDF_SHA256)
-        .and_then(|okm| okm.fill(&mut secret));
-    debug_assert!(filled.is_ok(), "HKDF gives 32 bytes");
-    TokenText::new(0, &secret)
 }
 
 /// Whether other users of the machine can access the file. Used for a warning.

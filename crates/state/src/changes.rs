@@ -20,6 +20,7 @@ use bitacora_types::{Index, KEY_MAX_BYTES, Key, KeyEntry};
 use imbl::{OrdSet, Vector};
 
 use crate::command::txn::KeyRange;
+use crate::owner::Owner;
 
 /// Memory of a change, besides its key and its former value: 64 bytes in the list, about as many in
 /// the index, 64 before the former value in its buffer, and what the allocator adds. The state, or
@@ -327,4 +328,14 @@ impl ChangeHistory {
             self.list.pop_front();
         }
     }
+}
+
+/// The log entry that changes the state.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ChangeSource {
+    pub index: Index,
+    /// The leader's wall clock in milliseconds since 1970.
+    pub wall_unix_ms: u64,
+    /// Who has requested the change.
+    pub owner: Owner,
 }

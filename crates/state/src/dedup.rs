@@ -14,7 +14,6 @@ use bitacora_types::{Index, Position, WriteId};
 use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::kv::{ChangeSource, StateView};
 use crate::Owner;
 use crate::command::txn::{TxnError, TxnOpResult, TxnResult};
 use crate::command::{Outcome, decode_outcome, encode_outcome};
@@ -130,7 +129,7 @@ impl DedupTable {
     }
 
     /// Enforces the limits.
-    fn evict(&mut self, now_unix_ms: u64) {
+    pub(super) fn evict(&mut self, now_unix_ms: u64) {
         while self.len > DEDUP_WRITES_MAX
             && let Some((owner, index)) = self.next_to_evict(now_unix_ms)
         {
@@ -236,27 +235,4 @@ pub(super) fn record_digest(owner: Owner, id: &WriteId, record: &WriteRecord) ->
     let numbers = [owner.0, term.get(), index.get(), record.wall_unix_ms].map(u64::to_le_bytes);
     let hash = record.command_hash.to_le_bytes();
     xxh3_128(&[numbers.as_flattened(), &hash, id.as_str().as_bytes()].concat())
-}
-
-impl StateView {
-    /// The owner's write with this id, if it was applied or cancelled and is not evicted.
-    pub fn find_write(&self, owner: Owner, id: &WriteId) -> Option<&WriteRecord> {
-        self.writes.get(owner, id)
-    }
-
-    pub(super) fn record_write(
-        &mut self,
-        ChangeSource { owner, wall_unix_ms, .. }: ChangeSource,
-        id: &WriteId,
-        command_hash: u128,
-        outcome: &Outcome,
-    ) {
-        let Some(position) = self.applied() else { return };
-        if self.find_write(owner, id).is_none() {
-            let outcome = encode_outcome(outcome).into();
-            let record = WriteRecord { position, wall_unix_ms, command_hash, outcome };
-            self.writes.insert(owner, id.clone(), record);
-            self.writes.evict(wall_unix_ms);
-        }
-    }
 }

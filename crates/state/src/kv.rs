@@ -13,11 +13,10 @@ use imbl::OrdMap;
 use itertools::Either;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
-use super::changes::{ChangeHistory, KeyChange};
+use super::changes::{ChangeHistory, ChangeSource, KeyChange};
 use super::dedup::DedupTable;
 use super::leases::Leases;
 use super::tokens::Tokens;
-use crate::Owner;
 use crate::command::Format;
 use crate::command::txn::{KeyRange, KeySnapshot};
 
@@ -110,16 +109,6 @@ pub struct StateView {
     pub(super) writes: DedupTable,
     pub(super) leases: Leases,
     pub(super) tokens: Tokens,
-}
-
-/// The log entry that changes the state.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct ChangeSource {
-    pub index: Index,
-    /// The leader's wall clock in milliseconds since 1970.
-    pub wall_unix_ms: u64,
-    /// Who has requested the change.
-    pub owner: Owner,
 }
 
 impl StateView {

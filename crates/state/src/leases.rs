@@ -11,7 +11,7 @@ use bitacora_types::{Index, Key, LeaseId, Rights};
 use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use super::kv::{ChangeSource, StateView};
+use super::changes::ChangeSource;
 use crate::Owner;
 use crate::command::txn::{KeyRange, TxnError};
 
@@ -45,9 +45,9 @@ impl Lease {
 /// All leases.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Leases {
-    by_id: OrdMap<LeaseId, Lease>,
+    pub(super) by_id: OrdMap<LeaseId, Lease>,
     /// In the order in which they were granted, so that a leader finds the new ones.
-    granted: OrdSet<(Index, LeaseId)>,
+    pub(super) granted: OrdSet<(Index, LeaseId)>,
     keys: OrdSet<(LeaseId, Key)>,
     /// Wrapping sum of the hashes of all leases.
     digest_sum: u128,
@@ -158,7 +158,7 @@ impl Leases {
         true
     }
 
-    fn lease_keys(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
+    pub(super) fn lease_keys(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
         // A key has at least one byte, so no pair is smaller than this one.
         let smallest = Key::new([0]).ok().map(|key| (lease, key));
         let range = smallest.into_iter().flat_map(|first| self.keys.range(first..));
@@ -172,38 +172,4 @@ pub(super) fn lease_digest(
 ) -> u128 {
     let numbers = [id.get(), ttl_ms, granted.get(), u64::from(is_implicit), owner.0];
     xxh3_128(numbers.map(u64::to_le_bytes).as_flattened())
-}
-
-impl StateView {
-    /// A lease.
-    pub fn lease(&self, id: LeaseId) -> Option<Lease> {
-        self.leases.by_id.get(&id).copied()
-    }
-
-    /// How many leases there are.
-    pub fn leases_len(&self) -> usize {
-        self.leases.by_id.len()
-    }
-
-    /// The leases from this id on.
-    pub fn leases(&self, from: Option<LeaseId>) -> impl Iterator<Item = (LeaseId, Lease)> + Send {
-        let first = from.or(LeaseId::new(1));
-        let range = first.into_iter().flat_map(|first| self.leases.by_id.range(first..));
-        range.map(|(id, lease)| (*id, *lease))
-    }
-
-    /// The leases that were granted after this one, the oldest first.
-    pub fn leases_granted_after(
-        &self,
-        last: Option<(Index, LeaseId)>,
-    ) -> impl Iterator<Item = (LeaseId, Lease)> {
-        use std::ops::Bound::{Excluded, Unbounded};
-        let range = self.leases.granted.range((last.map_or(Unbounded, Excluded), Unbounded));
-        range.filter_map(|(_, id)| Some((*id, self.lease(*id)?)))
-    }
-
-    /// The keys of a lease, in order.
-    pub fn lease_keys(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
-        self.leases.lease_keys(lease)
-    }
 }

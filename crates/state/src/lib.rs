@@ -29,6 +29,7 @@ mod owner;
 pub mod snapshot;
 mod tokens;
 mod txn;
+mod view;
 
 pub use self::changes::{HistoryLimit, KeyChange};
 pub use self::cost::BYTES_PER_COST_UNIT;
@@ -45,7 +46,7 @@ use std::collections::BTreeMap;
 use bitacora_types::{Index, Key, KeyEntry, LeaseId, Position, Term, Value};
 
 use self::changes::ChangeHistory;
-use self::kv::ChangeSource;
+use self::changes::ChangeSource;
 use self::tokens::Tokens;
 use crate::command::txn::{Txn, TxnKind, TxnOp};
 use crate::command::{Command, Expiry, Outcome, Precondition, Proposal, command_hash};

@@ -13,15 +13,11 @@
 
 use std::sync::Arc;
 
-use bitacora_types::{Index, LeaseId, Rights, TokenId, TokenName};
+use bitacora_types::{Index, Rights, TokenId, TokenName};
 use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::kv::StateView;
-use crate::Owner;
-use crate::command::{
-    Command, Denied, NewToken, TokenChange, TokenExpiry, TokenOutcome, encode_token,
-};
+use crate::command::{NewToken, TokenChange, TokenExpiry, TokenOutcome, encode_token};
 
 /// Maximum number of tokens.
 pub const TOKENS_MAX: usize = 10_000;
@@ -52,8 +48,8 @@ impl Token {
 /// All tokens.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Tokens {
-    by_id: OrdMap<TokenId, Arc<Token>>,
-    by_name: OrdSet<(TokenName, Index, TokenId)>,
+    pub(super) by_id: OrdMap<TokenId, Arc<Token>>,
+    pub(super) by_name: OrdSet<(TokenName, Index, TokenId)>,
     /// Sum of the lengths of all encoded tokens.
     total_bytes: u64,
     /// Wrapping sum of the hashes of all tokens.
@@ -147,7 +143,10 @@ impl Tokens {
     }
 
     /// The tokens with this name, the oldest first.
-    fn named(&self, name: &TokenName) -> impl DoubleEndedIterator<Item = TokenId> + use<'_> {
+    pub(super) fn named(
+        &self,
+        name: &TokenName,
+    ) -> impl DoubleEndedIterator<Item = TokenId> + use<'_> {
         let bound = |number| (name.clone(), Index::new(number), TokenId::new(number));
         self.by_name.range(bound(0)..=bound(u64::MAX)).map(|(.., id)| *id)
     }
@@ -172,63 +171,4 @@ impl Tokens {
 
 pub(super) fn token_digest(created: Index, encoded: &[u8]) -> u128 {
     xxh3_128(&[&created.get().to_le_bytes()[..], encoded].concat())
-}
-
-impl StateView {
-    /// A token, if it exists.
-    pub fn token(&self, id: TokenId) -> Option<&Arc<Token>> {
-        self.tokens.by_id.get(&id)
-    }
-
-    /// How many tokens there are.
-    pub fn tokens_len(&self) -> usize {
-        self.tokens.by_id.len()
-    }
-
-    /// The newest token with this name.
-    pub fn newest_token(&self, name: &TokenName) -> Option<(TokenId, &Arc<Token>)> {
-        let id = self.tokens.named(name).next_back()?;
-        Some((id, self.token(id)?))
-    }
-
-    /// The tokens in the order of their names. Of one name, the oldest is first.
-    pub fn tokens(&self) -> impl Iterator<Item = (TokenId, &Arc<Token>)> + Send {
-        self.tokens.by_name.iter().filter_map(|(.., id)| Some((*id, self.token(*id)?)))
-    }
-
-    /// Why the token of a request does not allow its command (TN3).
-    pub fn denial_reason(&self, token: TokenId, command: &Command) -> Option<Denied> {
-        if token == TokenId::ADMIN {
-            return None;
-        }
-        if token == TokenId::CERTIFICATE {
-            let needs_admin =
-                matches!(command.without_write_id(), Command::Upgrade { .. } | Command::Token(_));
-            return needs_admin.then_some(Denied::NotAdmin);
-        }
-        let Some(token) = self.token(token) else { return Some(Denied::ExpiredOrRevoked) };
-        if token.rights.admin {
-            return None;
-        }
-        command.denial_reason(&token.rights).or_else(|| {
-            // A retry gets its first outcome, whatever has become of its leases.
-            if let Command::Idempotent { id, .. } = command
-                && self.find_write(Owner::from(&token.name), id).is_some()
-            {
-                return None;
-            }
-            let is_denied = |lease: &LeaseId| !self.may_use_lease(token, *lease);
-            command.used_leases().into_iter().find(is_denied).map(Denied::Lease)
-        })
-    }
-
-    /// Whether a token may attach keys to a lease, renew it and revoke it (TN4). True if there is
-    /// no such lease.
-    pub fn may_use_lease(&self, token: &Token, id: LeaseId) -> bool {
-        match self.lease(id).filter(|_| !token.rights.admin) {
-            None => true,
-            Some(lease) if lease.key_count == 0 => lease.owner == Owner::from(&token.name),
-            Some(_) => self.leases.may_write_all_keys(id, &token.rights),
-        }
-    }
 }

@@ -5,7 +5,8 @@
 
 use bitacora_types::{Index, Key, KeyEntry, LeaseId, Value};
 
-use super::kv::{ChangeSource, StateView};
+use super::changes::ChangeSource;
+use super::kv::StateView;
 use super::leases::Lease;
 use crate::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnOp, TxnOpResult, TxnResult,

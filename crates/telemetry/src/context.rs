@@ -6,12 +6,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use opentelemetry::Context;
 use opentelemetry::propagation::TextMapPropagator;
-use opentelemetry::trace::TraceContextExt;
+use opentelemetry::trace::{SpanContext, TraceContextExt, TraceFlags, TraceState};
+use opentelemetry::{Context, TraceId};
 use opentelemetry_sdk::propagation::TraceContextPropagator;
-
-use super::traces::TraceId;
 
 /// A position in a trace: the content of a `traceparent` header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,16 +45,27 @@ impl TraceContext {
         let headers = HashMap::from([(TRACEPARENT.to_owned(), header.to_owned())]);
         let context = TraceContextPropagator::new().extract_with_context(&Context::new(), &headers);
         let span = context.span().span_context().clone();
-        span.is_valid().then(|| Self {
-            trace: span.trace_id(),
-            span: u64::from_be_bytes(span.span_id().to_bytes()),
-            is_sampled: span.is_sampled(),
-        })
+        span.is_valid().then(|| from_span_context(&span))
     }
 
     /// Formats the `traceparent` header.
     pub fn header(self) -> String {
         format!("00-{}-{:016x}-{:02x}", self.trace, self.span, u8::from(self.is_sampled))
+    }
+}
+
+/// Converts a trace context to the type of the library.
+pub(super) fn to_span_context(context: TraceContext, is_remote: bool) -> SpanContext {
+    let flags = TraceFlags::default().with_sampled(context.is_sampled);
+    SpanContext::new(context.trace, context.span.into(), flags, is_remote, TraceState::NONE)
+}
+
+/// Converts a trace context of the library to ours.
+pub(super) fn from_span_context(context: &SpanContext) -> TraceContext {
+    TraceContext {
+        trace: context.trace_id(),
+        span: u64::from_be_bytes(context.span_id().to_bytes()),
+        is_sampled: context.is_sampled(),
     }
 }
 

@@ -11,10 +11,9 @@ use bitacora_types::{ClusterId, NodeName};
 use super::exposition::{self, Format};
 use super::metrics::{
     ADMISSION_SHED, AdmissionMetrics, ApiMetrics, BUILD_INFO, CLUSTER_INFO, FaultMetrics,
-    FollowerMetrics, Label as _, METRICS, MachineMetrics, OutputMetrics, RaftMetrics, Resource,
-    StateMetrics, WalMetrics,
+    FollowerMetrics, Label as _, METRICS, MachineMetrics, OutputMetrics, PeerMetrics, RaftMetrics,
+    Resource, StateMetrics, WalMetrics,
 };
-use super::peers::Peer;
 use super::recorder::{Counter, Gauge, Recorder, Series};
 use super::vitals::Vitals;
 
@@ -131,4 +130,10 @@ impl Default for Metrics {
     fn default() -> Self {
         Self::new()
     }
+}
+
+/// Another node that is or was a member.
+pub(super) struct Peer {
+    pub(super) metrics: Arc<PeerMetrics>,
+    pub(super) is_visible: bool,
 }

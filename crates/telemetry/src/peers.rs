@@ -10,14 +10,8 @@ use std::sync::Arc;
 use bitacora_os::lock;
 use bitacora_types::NodeName;
 
-use super::handles::Metrics;
+use super::handles::{Metrics, Peer};
 use super::metrics::PeerMetrics;
-
-/// Another node that is or was a member.
-pub(super) struct Peer {
-    metrics: Arc<PeerMetrics>,
-    is_visible: bool,
-}
 
 impl Metrics {
     /// Returns the metrics of a peer. Keep the handle. Its series are visible after

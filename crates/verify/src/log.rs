@@ -14,7 +14,6 @@ mod replay;
 use std::collections::{BTreeMap, HashMap};
 
 use super::history::{Change, Entry, History, NodeLog, Outcome};
-use super::verdict::LogCoverage;
 use super::violation::{Rule, Violation, describe_change, printable};
 use super::write_map::WriteMap;
 
@@ -267,4 +266,27 @@ fn check_acknowledged(
         out.push(Violation::new(Rule::Lost, involved, format!("{claim}, {found}")));
     }
     trimmed
+}
+
+/// How much of the log was seen.
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
+pub struct LogCoverage {
+    /// How many nodes showed their log.
+    pub nodes: usize,
+    /// How many of them showed every entry from the first one of the run to the last one.
+    pub complete: usize,
+    /// The first index that was seen.
+    pub first: Option<u64>,
+    /// The last index that was seen.
+    pub last: Option<u64>,
+    /// Entries of this run.
+    pub entries: usize,
+    /// Acknowledged writes before the first index. They were trimmed and are not checked.
+    pub trimmed: usize,
+    /// Whether the log was replayed.
+    pub replayed: bool,
+    /// Reads that the replay has checked.
+    pub reads: usize,
+    /// Scans that the replay has checked.
+    pub scans: usize,
 }

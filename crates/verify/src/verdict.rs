@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::history::{Action, Change, Consistency, History, Outcome};
 use super::linearizability::{self, SearchResult};
+pub use super::log::LogCoverage;
 use super::violation::{Rule, Violation, describe_operation, format_seconds};
 use super::write_map::WriteMap;
 use super::{log, order};
@@ -46,29 +47,6 @@ pub struct OperationCounts {
     pub longest_pause_ns: u64,
     /// From the first call to the last return.
     pub lasted_ns: u64,
-}
-
-/// How much of the log was seen.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct LogCoverage {
-    /// How many nodes showed their log.
-    pub nodes: usize,
-    /// How many of them showed every entry from the first one of the run to the last one.
-    pub complete: usize,
-    /// The first index that was seen.
-    pub first: Option<u64>,
-    /// The last index that was seen.
-    pub last: Option<u64>,
-    /// Entries of this run.
-    pub entries: usize,
-    /// Acknowledged writes before the first index. They were trimmed and are not checked.
-    pub trimmed: usize,
-    /// Whether the log was replayed.
-    pub replayed: bool,
-    /// Reads that the replay has checked.
-    pub reads: usize,
-    /// Scans that the replay has checked.
-    pub scans: usize,
 }
 
 /// The result of all checks.

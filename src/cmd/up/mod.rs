@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bitacora_api::Heartbeat;
-use bitacora_cli::curl::shell_quote;
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
 use bitacora_cli::output;
+use bitacora_cli::output::shell_quote;
 use bitacora_client::Client;
 use bitacora_config::legacy_env;
 use bitacora_os::clock::{Clock, SystemClock};

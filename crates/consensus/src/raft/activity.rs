@@ -1,8 +1,6 @@
 //! This node's recent writes as a leader and its vote requests. For display only: no decision
 //! depends on it.
 
-use std::collections::VecDeque;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bitacora_os::lock;
@@ -13,22 +11,6 @@ use super::acks::Ack;
 use super::node::{CommittedProposal, Raft};
 use super::write_phases::WritePhases;
 use crate::followers::{LogSync, VoteRecord};
-
-const RECENT_WRITES_MAX: usize = 4;
-
-/// The newest writes that this node has proposed and applied.
-#[derive(Default)]
-pub(super) struct RecentWrites(Mutex<VecDeque<(Position, WritePhases)>>);
-
-impl RecentWrites {
-    pub(super) fn add(&self, position: Position, phases: WritePhases) {
-        let mut writes = lock(&self.0);
-        if writes.len() >= RECENT_WRITES_MAX {
-            writes.pop_front();
-        }
-        writes.push_back((position, phases));
-    }
-}
 
 /// A node's recent activity, oldest first. Times are on its monotonic clock.
 #[derive(Debug, Clone)]

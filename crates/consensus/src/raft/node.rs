@@ -27,7 +27,6 @@ use openraft::metrics::RaftServerMetrics;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::activity::RecentWrites;
 use super::election::leader_contact::LeaderContact;
 use super::error::ProposeError;
 use super::membership::address_book::AddressBook;
@@ -40,6 +39,7 @@ use super::storage::log_storage::LogStorage;
 use super::storage::outcome_capture::OutcomeCapture;
 use super::storage::state_machine::StateMachine;
 use super::types::{Payload, SnapshotMeta, StoredMembership, TypeConfig, position};
+use super::write_phases::RecentWrites;
 use super::write_phases::WritePhases;
 use crate::context::Context;
 use crate::divergence::Divergence;

@@ -12,7 +12,6 @@ use futures_util::TryStreamExt;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{RaftLogReader, SnapshotPolicy};
 
-use super::activity::RecentWrites;
 use super::election::heartbeat_stats::SentHeartbeats;
 use super::election::leader_contact::LeaderContact;
 use super::error::StartError;
@@ -28,6 +27,7 @@ use super::snapshot::receive::SnapshotReceiver;
 use super::storage::log_storage::LogStorage;
 use super::storage::state_machine::StateMachine;
 use super::types::SnapshotMeta;
+use super::write_phases::RecentWrites;
 use crate::context::Context;
 use crate::followers::ProgressTracker;
 

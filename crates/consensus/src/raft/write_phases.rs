@@ -1,9 +1,13 @@
 //! How long each phase of a write took, on its leader.
 
+use std::collections::VecDeque;
+use std::sync::Mutex;
 use std::time::Duration;
 
+use bitacora_os::lock;
 use bitacora_telemetry::Metrics;
 use bitacora_telemetry::metrics::WritePhase;
+use bitacora_types::Position;
 
 /// When a write reached each step, on the node's monotonic clock. No step is earlier than the one
 /// before it. The differences are the phases of `write_phase_duration_seconds`.
@@ -65,6 +69,22 @@ impl WritePhases {
         phases.observe(WritePhase::Log, self.log_sync_duration());
         phases.observe(WritePhase::Replicate, self.replicate_duration());
         phases.observe(WritePhase::Apply, self.apply_duration());
+    }
+}
+
+const RECENT_WRITES_MAX: usize = 4;
+
+/// The newest writes that this node has proposed and applied.
+#[derive(Default)]
+pub(super) struct RecentWrites(pub(super) Mutex<VecDeque<(Position, WritePhases)>>);
+
+impl RecentWrites {
+    pub(super) fn add(&self, position: Position, phases: WritePhases) {
+        let mut writes = lock(&self.0);
+        if writes.len() >= RECENT_WRITES_MAX {
+            writes.pop_front();
+        }
+        writes.push_back((position, phases));
     }
 }
 

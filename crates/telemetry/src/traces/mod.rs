@@ -131,7 +131,7 @@ impl Traces {
     ) -> Span {
         let parent = parent.filter(|parent| parent.is_sampled);
         let Some((tracer, parent)) = self.0.as_ref().zip(parent) else { return Span::none() };
-        let parent = otlp::to_span_context(parent, kind == Kind::Server);
+        let parent = crate::context::to_span_context(parent, kind == Kind::Server);
         let mut span = tracer.spans.span_builder(name).with_kind(kind);
         span.start_time = started.map(|at| tracer.to_system_time(at));
         let parent = Context::new().with_remote_span_context(parent);

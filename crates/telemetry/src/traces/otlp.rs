@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bitacora_types::NodeName;
-use opentelemetry::trace::{SpanContext, TraceFlags, TraceState, TracerProvider};
+use opentelemetry::trace::TracerProvider;
 use opentelemetry::{Context, InstrumentationScope, Key, KeyValue};
 use opentelemetry_otlp::WithHttpConfig as _;
 use opentelemetry_sdk::Resource;
@@ -20,7 +20,6 @@ use reqwest::blocking::Client;
 
 use super::requests::{self, RequestLayer};
 use super::{Settings, TracesError};
-use crate::context::TraceContext;
 use crate::metrics::OutputMetrics;
 
 const NAME: &str = "bitacora";
@@ -151,21 +150,6 @@ fn resource(node: &NodeName) -> Resource {
         all = all.with_service_name(NAME);
     }
     all.build()
-}
-
-/// Converts a trace context to the type of the library.
-pub(super) fn to_span_context(context: TraceContext, is_remote: bool) -> SpanContext {
-    let flags = TraceFlags::default().with_sampled(context.is_sampled);
-    SpanContext::new(context.trace, context.span.into(), flags, is_remote, TraceState::NONE)
-}
-
-/// Converts a trace context of the library to ours.
-pub(super) fn from_span_context(context: &SpanContext) -> TraceContext {
-    TraceContext {
-        trace: context.trace_id(),
-        span: u64::from_be_bytes(context.span_id().to_bytes()),
-        is_sampled: context.is_sampled(),
-    }
 }
 
 /// Counts and logs successes and failures.

@@ -14,7 +14,7 @@ use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::filter::dynamic_filter_fn;
 use tracing_subscriber::{Layer, Registry};
 
-use super::{Span, otlp};
+use super::Span;
 use crate::context::TraceContext;
 
 /// The part of the process's subscriber that sends spans.
@@ -52,7 +52,8 @@ pub fn request_span(name: &str, parent: Option<TraceContext>) -> tracing::Span {
         target: ROOT_TARGET, parent: None, "request", otel.name = name, otel.kind = "server"
     );
     if let Some(parent) = parent {
-        let parent = Context::new().with_remote_span_context(otlp::to_span_context(parent, true));
+        let parent =
+            Context::new().with_remote_span_context(crate::context::to_span_context(parent, true));
         // Fails only if there is no layer, and then nothing is sent.
         let _ = span.set_parent(parent);
     }

@@ -7,7 +7,6 @@ use opentelemetry::trace::{Status, TraceContextExt};
 use opentelemetry::{Context, KeyValue, time};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 
-use super::otlp;
 use crate::context::TraceContext;
 
 /// The value of an attribute.
@@ -52,7 +51,7 @@ impl Span {
 
     /// The trace and the id of this span; `None` if it is not recorded.
     pub fn context(&self) -> Option<TraceContext> {
-        self.is_recorded().then(|| otlp::from_span_context(self.0.span().span_context()))
+        self.is_recorded().then(|| crate::context::from_span_context(self.0.span().span_context()))
     }
 
     /// Adds an attribute.
@@ -71,7 +70,7 @@ impl Span {
 
     /// Adds another span for which this operation is done too.
     pub fn add_link(&self, other: TraceContext) {
-        self.0.span().add_link(otlp::to_span_context(other, true), Vec::new());
+        self.0.span().add_link(crate::context::to_span_context(other, true), Vec::new());
     }
 
     /// Marks the operation as failed.

@@ -16,7 +16,7 @@ use opentelemetry_sdk::trace::{
     SdkTracer, SdkTracerProvider, Span as SdkSpan, SpanData, SpanProcessor,
 };
 
-use super::{Sampler, TraceContext, Traces, otlp};
+use super::{Sampler, TraceContext, Traces};
 
 /// A span that has ended.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl SpanProcessor for SpanCollector {
     fn on_start(&self, _span: &mut SdkSpan, _context: &Context) {}
 
     fn on_end(&self, span: SpanData) {
-        let context = otlp::from_span_context(&span.span_context);
+        let context = crate::context::from_span_context(&span.span_context);
         let start = SystemTime::UNIX_EPOCH + ManualClock::default().wall_unix();
         let at = |time: SystemTime| time.duration_since(start).unwrap_or_default();
         lock(&self.0).push(FinishedSpan {
@@ -63,7 +63,7 @@ impl SpanProcessor for SpanCollector {
             links: span
                 .links
                 .iter()
-                .map(|link| otlp::from_span_context(&link.span_context))
+                .map(|link| crate::context::from_span_context(&link.span_context))
                 .collect(),
             attributes: span.attributes,
             started: at(span.start_time),

@@ -14,7 +14,7 @@
 use bitacora_types::{Index, Key, KeyEntry, KeyMetadata};
 use bytes::{BufMut, BytesMut};
 
-use super::txn::put_lease;
+use super::txn::{put_index, put_lease};
 use super::{DecodeError, Decoder, put_count, put_key, put_value};
 use crate::command::Outcome;
 use crate::command::txn::{NESTING_MAX, TxnError, TxnOpResult, TxnResult};
@@ -78,11 +78,6 @@ pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, DecodeError> {
         0 => Ok(outcome),
         trailing => Err(DecodeError::TrailingBytes(trailing)),
     }
-}
-
-pub(super) fn put_index(out: &mut BytesMut, index: Option<Index>) {
-    out.put_u8(u8::from(index.is_some()));
-    out.put_u64_le(index.map_or(0, Index::get));
 }
 
 fn put_txn_error(out: &mut BytesMut, error: &TxnError) {

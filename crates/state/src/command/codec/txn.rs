@@ -15,7 +15,6 @@
 use bitacora_types::{Index, LeaseId};
 use bytes::{BufMut, BytesMut};
 
-use super::outcome::put_index;
 use super::{DecodeError, Decoder, put_count, put_key, put_value};
 use crate::command::txn::{Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Txn, TxnOp};
 
@@ -279,4 +278,9 @@ impl Decoder<'_> {
         let length = usize::from(u16::from_le_bytes(self.array("length of a bound")?));
         Ok(self.take("bound", length)?.to_vec())
     }
+}
+
+pub(super) fn put_index(out: &mut BytesMut, index: Option<Index>) {
+    out.put_u8(u8::from(index.is_some()));
+    out.put_u64_le(index.map_or(0, Index::get));
 }

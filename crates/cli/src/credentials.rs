@@ -1,0 +1,173 @@
+//! Finds the URLs and the credentials of a command: in the environment, in the saved login, or in
+//! the cluster secret.
+
+use std::env::var_os;
+use std::fs::DirBuilder;
+use std::io::{self};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use bitacora_client::tools::{LOCAL_NODES, authority};
+use bitacora_client::{Credentials, Error};
+use bitacora_os::disk::{SystemDisk, read_file, replace_file};
+use bitacora_security::secret::Secret;
+use serde::{Deserialize, Serialize};
+
+use super::error::CliError;
+
+/// The environment variable with the path of a node's cluster secret.
+const CLUSTER_SECRET_ENV: &str = "BITACORA_CLUSTER_SECRET_FILE";
+
+/// The name of the file with the login.
+pub(super) const LOGIN_FILE: &str = "login.json";
+
+/// The URLs and credentials saved for later commands.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedLogin {
+    pub(super) urls: Vec<String>,
+    pub(super) token: Option<String>,
+    pub(super) ca: Option<String>,
+}
+
+pub(super) fn urls_or_default(mut urls: Vec<String>) -> Vec<String> {
+    urls.retain(|url| !url.is_empty());
+    if urls.is_empty() {
+        urls.extend(LOCAL_NODES.split(',').map(str::to_owned));
+    }
+    urls
+}
+
+/// The directory of the login.
+pub(super) fn config_dir() -> Option<PathBuf> {
+    let variable = |name| var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let config = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
+    Some(config?.join("bitacora"))
+}
+
+impl SavedLogin {
+    /// Writes the file. Only this user can read it.
+    pub(super) fn save(&self) -> Result<(), CliError> {
+        let reason = "the variable HOME is not set, so the login cannot be saved";
+        let config_dir = config_dir().ok_or_else(|| CliError::Other(reason.to_owned()))?;
+        let failed =
+            |error| CliError::io(format!("cannot write into {}", config_dir.display()), error);
+        DirBuilder::new().recursive(true).mode(0o700).create(&config_dir).map_err(failed)?;
+        let bytes = serde_json::to_vec(self).map_err(io::Error::from).map_err(failed)?;
+        replace_file(&SystemDisk, &config_dir, LOGIN_FILE, &bytes).map_err(failed)
+    }
+
+    /// The login, if there is one that this user can read.
+    fn load() -> Result<Option<Self>, Error> {
+        let Some(file) = config_dir().map(|config_dir| config_dir.join(LOGIN_FILE)) else {
+            return Ok(None);
+        };
+        let Ok(bytes) = read_file(&file) else { return Ok(None) };
+        serde_json::from_slice(&bytes).map(Some).map_err(|error| {
+            let file = file.display();
+            Error::NotSent(format!("{file} is corrupt: {error}; run `bitacora login` again"))
+        })
+    }
+
+    /// The URLs to use, if the login was made for these nodes. Without any, those of the login.
+    fn urls_for(&self, named: &[String]) -> Option<Vec<String>> {
+        if named.is_empty() {
+            return Some(self.urls.clone());
+        }
+        let host = |url: &str| authority(url).trim_end_matches('/').to_ascii_lowercase();
+        let url_for = |named: &String| {
+            let known = self.urls.iter().find(|known| host(known) == host(named))?;
+            Some(if named.contains("://") { named.clone() } else { known.clone() })
+        };
+        named.iter().map(url_for).collect()
+    }
+}
+
+/// Resolves the node URLs and credentials. `named` holds the URLs that the user passed.
+pub(super) fn resolve_urls_and_credentials(
+    named: &[String],
+) -> Result<(Vec<String>, Credentials), Error> {
+    let named = named.iter().filter(|url| !url.is_empty()).cloned().collect();
+    let from_node_secret = || match var_os(CLUSTER_SECRET_ENV).filter(|file| !file.is_empty()) {
+        Some(file) => {
+            admin_credentials(Path::new(&file)).map_err(|reason| Error::NotSent(reason.to_string()))
+        }
+        None => Ok(Credentials::default()),
+    };
+    merge_sources(named, Credentials::from_env()?, SavedLogin::load()?, from_node_secret)
+}
+
+fn merge_sources(
+    named: Vec<String>,
+    from_env: Credentials,
+    login: Option<SavedLogin>,
+    from_node_secret: impl FnOnce() -> Result<Credentials, Error>,
+) -> Result<(Vec<String>, Credentials), Error> {
+    let from_login = login.and_then(|login| Some((login.urls_for(&named)?, login)));
+    let (urls, other) = match from_login {
+        Some((urls, SavedLogin { token, ca, .. })) => (urls, Credentials { token, ca }),
+        None => (urls_or_default(named), from_node_secret()?),
+    };
+    Ok((urls, Credentials { token: from_env.token.or(other.token), ca: from_env.ca.or(other.ca) }))
+}
+
+/// The admin token and the CA of the secret in a file.
+pub(super) fn admin_credentials(file: &Path) -> Result<Credentials, CliError> {
+    let secret = read_secret(file)?;
+    let token = secret.keys().first().map(|key| key.admin_token().as_str().to_owned());
+    Ok(Credentials { token, ca: Some(secret.ca_bundle_pem()) })
+}
+
+pub(super) fn read_secret(file: &Path) -> Result<Secret, CliError> {
+    let with_path = |error| CliError::io(format!("cannot read {}", file.display()), error);
+    parse_secret(file, &read_file(file).map_err(with_path)?)
+}
+
+pub(super) fn parse_secret(file: &Path, text: &[u8]) -> Result<Secret, CliError> {
+    let with_path = |error| CliError::Other(format!("{}: {error}", file.display()));
+    Secret::parse(text).map_err(with_path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn credentials(token: &str) -> Credentials {
+        Credentials { token: Some(token.to_owned()), ca: None }
+    }
+
+    /// What a command with these URLs does after a login at `https://host1:5000` and
+    /// `https://host2:5000`.
+    fn after_login(named: &[&str], from_env: Credentials) -> (Vec<String>, Option<String>) {
+        let urls = ["https://host1:5000", "https://host2:5000"].map(str::to_owned).to_vec();
+        let login = SavedLogin { urls, token: Some("login".to_owned()), ca: None };
+        let named = named.iter().map(|url| (*url).to_owned()).collect();
+        let (urls, credentials) =
+            merge_sources(named, from_env, Some(login), || Ok(credentials("node"))).unwrap();
+        (urls, credentials.token)
+    }
+
+    #[test]
+    fn the_token_of_a_login_goes_only_to_its_nodes() {
+        let token = |named: &[&str]| after_login(named, Credentials::default()).1.unwrap();
+        assert_eq!([token(&[]), token(&["Host2:5000"])], ["login", "login"]);
+        assert_eq!(token(&["host1:5000", "host3:5000"]), "node");
+        assert_eq!(after_login(&[], credentials("variable")).1.unwrap(), "variable");
+    }
+
+    #[test]
+    fn login_supplies_scheme_unless_url_has_one() {
+        let urls = |named: &[&str]| after_login(named, Credentials::default()).0;
+        assert_eq!(urls(&[]), ["https://host1:5000", "https://host2:5000"]);
+        assert_eq!(urls(&["host2:5000"]), ["https://host2:5000"]);
+        assert_eq!(urls(&["http://host2:5000/"]), ["http://host2:5000/"]);
+    }
+
+    #[test]
+    fn falls_back_to_local_node_secret() {
+        let found =
+            merge_sources(Vec::new(), Credentials::default(), None, || Ok(credentials("node")))
+                .unwrap();
+        assert_eq!(found, (urls_or_default(Vec::new()), credentials("node")));
+        assert_eq!(found.0.join(","), LOCAL_NODES);
+    }
+}

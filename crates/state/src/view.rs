@@ -1,0 +1,125 @@
+//! What a view says about write ids, leases and tokens.
+
+use std::sync::Arc;
+
+use bitacora_types::{Index, Key, LeaseId, TokenId, TokenName, WriteId};
+
+use crate::changes::ChangeSource;
+use crate::command::{Command, Denied, Outcome, encode_outcome};
+use crate::dedup::WriteRecord;
+use crate::kv::StateView;
+use crate::leases::Lease;
+use crate::owner::Owner;
+use crate::tokens::Token;
+
+impl StateView {
+    /// The owner's write with this id, if it was applied or cancelled and is not evicted.
+    pub fn find_write(&self, owner: Owner, id: &WriteId) -> Option<&WriteRecord> {
+        self.writes.get(owner, id)
+    }
+
+    pub(super) fn record_write(
+        &mut self,
+        ChangeSource { owner, wall_unix_ms, .. }: ChangeSource,
+        id: &WriteId,
+        command_hash: u128,
+        outcome: &Outcome,
+    ) {
+        let Some(position) = self.applied() else { return };
+        if self.find_write(owner, id).is_none() {
+            let outcome = encode_outcome(outcome).into();
+            let record = WriteRecord { position, wall_unix_ms, command_hash, outcome };
+            self.writes.insert(owner, id.clone(), record);
+            self.writes.evict(wall_unix_ms);
+        }
+    }
+
+    /// A lease.
+    pub fn lease(&self, id: LeaseId) -> Option<Lease> {
+        self.leases.by_id.get(&id).copied()
+    }
+
+    /// How many leases there are.
+    pub fn leases_len(&self) -> usize {
+        self.leases.by_id.len()
+    }
+
+    /// The leases from this id on.
+    pub fn leases(&self, from: Option<LeaseId>) -> impl Iterator<Item = (LeaseId, Lease)> + Send {
+        let first = from.or(LeaseId::new(1));
+        let range = first.into_iter().flat_map(|first| self.leases.by_id.range(first..));
+        range.map(|(id, lease)| (*id, *lease))
+    }
+
+    /// The leases that were granted after this one, the oldest first.
+    pub fn leases_granted_after(
+        &self,
+        last: Option<(Index, LeaseId)>,
+    ) -> impl Iterator<Item = (LeaseId, Lease)> {
+        use std::ops::Bound::{Excluded, Unbounded};
+        let range = self.leases.granted.range((last.map_or(Unbounded, Excluded), Unbounded));
+        range.filter_map(|(_, id)| Some((*id, self.lease(*id)?)))
+    }
+
+    /// The keys of a lease, in order.
+    pub fn lease_keys(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
+        self.leases.lease_keys(lease)
+    }
+
+    /// A token, if it exists.
+    pub fn token(&self, id: TokenId) -> Option<&Arc<Token>> {
+        self.tokens.by_id.get(&id)
+    }
+
+    /// How many tokens there are.
+    pub fn tokens_len(&self) -> usize {
+        self.tokens.by_id.len()
+    }
+
+    /// The newest token with this name.
+    pub fn newest_token(&self, name: &TokenName) -> Option<(TokenId, &Arc<Token>)> {
+        let id = self.tokens.named(name).next_back()?;
+        Some((id, self.token(id)?))
+    }
+
+    /// The tokens in the order of their names. Of one name, the oldest is first.
+    pub fn tokens(&self) -> impl Iterator<Item = (TokenId, &Arc<Token>)> + Send {
+        self.tokens.by_name.iter().filter_map(|(.., id)| Some((*id, self.token(*id)?)))
+    }
+
+    /// Why the token of a request does not allow its command (TN3).
+    pub fn denial_reason(&self, token: TokenId, command: &Command) -> Option<Denied> {
+        if token == TokenId::ADMIN {
+            return None;
+        }
+        if token == TokenId::CERTIFICATE {
+            let needs_admin =
+                matches!(command.without_write_id(), Command::Upgrade { .. } | Command::Token(_));
+            return needs_admin.then_some(Denied::NotAdmin);
+        }
+        let Some(token) = self.token(token) else { return Some(Denied::ExpiredOrRevoked) };
+        if token.rights.admin {
+            return None;
+        }
+        command.denial_reason(&token.rights).or_else(|| {
+            // A retry gets its first outcome, whatever has become of its leases.
+            if let Command::Idempotent { id, .. } = command
+                && self.find_write(Owner::from(&token.name), id).is_some()
+            {
+                return None;
+            }
+            let is_denied = |lease: &LeaseId| !self.may_use_lease(token, *lease);
+            command.used_leases().into_iter().find(is_denied).map(Denied::Lease)
+        })
+    }
+
+    /// Whether a token may attach keys to a lease, renew it and revoke it (TN4). True if there is
+    /// no such lease.
+    pub fn may_use_lease(&self, token: &Token, id: LeaseId) -> bool {
+        match self.lease(id).filter(|_| !token.rights.admin) {
+            None => true,
+            Some(lease) if lease.key_count == 0 => lease.owner == Owner::from(&token.name),
+            Some(_) => self.leases.may_write_all_keys(id, &token.rights),
+        }
+    }
+}
