@@ -14,7 +14,9 @@ check:
 fix:
     cargo clippy --fix --allow-dirty --allow-staged --all-targets
     cargo fmt --all
-    UPDATE_GENERATED=1 cargo test --locked --test config --test proto --test telemetry
+    UPDATE_GENERATED=1 cargo test --locked --test config --test telemetry
+    grafana/generate.py
+    deploy/kubernetes/generate.py
 
 # Runs the tests of plain `cargo test`.
 test *ARGS:

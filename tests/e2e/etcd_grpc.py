@@ -16,7 +16,7 @@ from google.protobuf import descriptor_pb2, message_factory
 
 from cluster import ROOT, TIMEOUT_S, Process, eventually, fetch, free_ports
 
-PROTO_DIRECTORY = ROOT / "src/api/etcd/proto"
+PROTO_DIRECTORY = ROOT / "crates/etcd-api/proto"
 # The types of the request and the response of each method.
 METHODS = {
     "KV/Range": ("RangeRequest", "RangeResponse"),

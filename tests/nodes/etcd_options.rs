@@ -1,12 +1,12 @@
 //! Tests the options, limits and streams that etcd's clients rely on.
 
-use bitacora::api::etcd::proto::compare::CompareTarget;
-use bitacora::api::etcd::proto::range_request::{SortOrder, SortTarget};
-use bitacora::api::etcd::proto::request_op::Request::{
+use bitacora_etcd_api::proto::compare::CompareTarget;
+use bitacora_etcd_api::proto::range_request::{SortOrder, SortTarget};
+use bitacora_etcd_api::proto::request_op::Request::{
     self as Op, RequestDeleteRange, RequestPut, RequestRange, RequestTxn,
 };
-use bitacora::api::etcd::proto::response_op::Response::ResponseRange;
-use bitacora::api::etcd::proto::{
+use bitacora_etcd_api::proto::response_op::Response::ResponseRange;
+use bitacora_etcd_api::proto::{
     CampaignRequest, Compare, DeleteRangeRequest, DeleteRangeResponse, HealthCheckRequest,
     HealthCheckResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRequest, LockResponse,
     PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,

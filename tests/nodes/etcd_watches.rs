@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use bitacora::api::etcd::proto::watch_request::Request::{CreateRequest, ProgressRequest};
-use bitacora::api::etcd::proto::{
+use bitacora_etcd_api::proto::watch_request::Request::{CreateRequest, ProgressRequest};
+use bitacora_etcd_api::proto::{
     Empty, PutRequest, PutResponse, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest,
     WatchResponse,
 };

@@ -5,15 +5,15 @@ use crate::support;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use bitacora::api::etcd::proto::alarm_member::AlarmType;
-use bitacora::api::etcd::proto::alarm_request::AlarmAction;
-use bitacora::api::etcd::proto::event::EventType;
-use bitacora::api::etcd::proto::request_op::Request::{RequestPut, RequestRange, RequestTxn};
-use bitacora::api::etcd::proto::response_op::Response::{ResponseRange, ResponseTxn};
-use bitacora::api::etcd::proto::watch_request::Request::{
+use bitacora_etcd_api::proto::alarm_member::AlarmType;
+use bitacora_etcd_api::proto::alarm_request::AlarmAction;
+use bitacora_etcd_api::proto::event::EventType;
+use bitacora_etcd_api::proto::request_op::Request::{RequestPut, RequestRange, RequestTxn};
+use bitacora_etcd_api::proto::response_op::Response::{ResponseRange, ResponseTxn};
+use bitacora_etcd_api::proto::watch_request::Request::{
     CancelRequest, CreateRequest, ProgressRequest,
 };
-use bitacora::api::etcd::proto::{
+use bitacora_etcd_api::proto::{
     AlarmRequest, AlarmResponse, CampaignRequest, CampaignResponse, CompactionRequest, Compare,
     DeleteRangeRequest, DeleteRangeResponse, Empty, HeaderResponse, LeaderRequest, LeaderResponse,
     LeaseGrantRequest, LeaseGrantResponse, LeaseRequest, LockResponse, MemberListResponse,

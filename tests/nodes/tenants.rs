@@ -5,8 +5,8 @@ use std::net::TcpStream;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora::api::etcd::proto::request_op::Request::{RequestRange, RequestTxn};
-use bitacora::api::etcd::proto::{
+use bitacora_etcd_api::proto::request_op::Request::{RequestRange, RequestTxn};
+use bitacora_etcd_api::proto::{
     CampaignRequest, Empty, HeaderResponse, LeaseGrantRequest, LeaseGrantResponse, LockResponse,
     RangeRequest, RangeResponse, RequestOp, TxnRequest, UnlockRequest,
 };

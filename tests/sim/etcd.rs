@@ -3,9 +3,9 @@
 use axum::http::{Request, Version, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora::api::etcd::proto::event::EventType;
-use bitacora::api::etcd::proto::watch_request::Request::{CreateRequest, ProgressRequest};
-use bitacora::api::etcd::proto::{
+use bitacora_etcd_api::proto::event::EventType;
+use bitacora_etcd_api::proto::watch_request::Request::{CreateRequest, ProgressRequest};
+use bitacora_etcd_api::proto::{
     Empty, Event, KeyValue, LeaseGrantResponse, LeaseRequest, WatchCreateRequest, WatchRequest,
     WatchResponse,
 };

@@ -11,18 +11,16 @@ use bitacora_state::command::{Command, Expiry, Precondition};
 use bitacora_types::{Key, ValidationError, Value};
 
 use super::range::{self, to_i64};
-use crate::api::etcd::errors::{
+use crate::errors::{
     DUPLICATE_KEY, EMPTY_KEY, EtcdError, LEASE_GIVEN, NO_SUCH_KEY, TOO_MANY_OPERATIONS,
     UNKNOWN_OPTION, VALUE_GIVEN,
 };
-use crate::api::etcd::proto::compare::{CompareResult, CompareTarget};
-use crate::api::etcd::proto::request_op::Request::{
-    RequestDeleteRange, RequestPut, RequestRange, RequestTxn,
-};
-use crate::api::etcd::proto::response_op::Response::{
+use crate::proto::compare::{CompareResult, CompareTarget};
+use crate::proto::request_op::Request::{RequestDeleteRange, RequestPut, RequestRange, RequestTxn};
+use crate::proto::response_op::Response::{
     self, ResponseDeleteRange, ResponsePut, ResponseRange, ResponseTxn,
 };
-use crate::api::etcd::proto::{
+use crate::proto::{
     Compare, DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
@@ -35,7 +33,7 @@ const ELEMENTS_MAX: usize = 4096;
 
 /// Why a request cannot become a command.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum InvalidRequest {
+pub enum InvalidRequest {
     /// etcd refuses it too.
     #[error(transparent)]
     Refused(#[from] EtcdError),
@@ -48,7 +46,7 @@ pub(crate) enum InvalidRequest {
 }
 
 /// Reads the keys for the response to a write or a transaction.
-pub(crate) trait RangeReader {
+pub trait RangeReader {
     /// Why the keys cannot be returned.
     type Error;
 
@@ -79,7 +77,7 @@ fn previous_keys<R: RangeReader>(
 
 impl PutRequest {
     /// What it reads for `prev_kv`.
-    pub(crate) fn previous_range(&self) -> Option<RangeRequest> {
+    pub fn previous_range(&self) -> Option<RangeRequest> {
         self.prev_kv.then(|| RangeRequest { key: self.key.clone(), ..RangeRequest::default() })
     }
 
@@ -115,7 +113,7 @@ impl PutRequest {
     ///
     /// # Errors
     /// See [`InvalidRequest`].
-    pub(crate) fn command(&self) -> Result<Command, InvalidRequest> {
+    pub fn command(&self) -> Result<Command, InvalidRequest> {
         if self.prev_kv {
             return Ok(Command::Txn(self.to_ops()?.into()));
         }
@@ -129,7 +127,7 @@ impl PutRequest {
     }
 
     /// Takes the results of the ops.
-    pub(crate) fn response<R: RangeReader>(
+    pub fn response<R: RangeReader>(
         &self,
         results: &mut Iter<'_, TxnOpResult>,
         reader: &mut R,
@@ -142,7 +140,7 @@ impl PutRequest {
 
 impl DeleteRangeRequest {
     /// What it reads for `prev_kv`.
-    pub(crate) fn previous_range(&self) -> Option<RangeRequest> {
+    pub fn previous_range(&self) -> Option<RangeRequest> {
         let Self { key, range_end, .. } = Some(self).filter(|it| it.prev_kv)?.clone();
         Some(RangeRequest { key, range_end, ..RangeRequest::default() })
     }
@@ -151,7 +149,7 @@ impl DeleteRangeRequest {
     ///
     /// # Errors
     /// See [`InvalidRequest`].
-    pub(crate) fn command(&self) -> Result<Command, InvalidRequest> {
+    pub fn command(&self) -> Result<Command, InvalidRequest> {
         let is_single_key = self.range_end.is_empty() && !self.key.is_empty() && !self.prev_kv;
         if is_single_key {
             let key = Key::new(&self.key)?;
@@ -168,7 +166,7 @@ impl DeleteRangeRequest {
     }
 
     /// Takes the results of the ops.
-    pub(crate) fn response<R: RangeReader>(
+    pub fn response<R: RangeReader>(
         &self,
         results: &mut Iter<'_, TxnOpResult>,
         reader: &mut R,
@@ -187,7 +185,7 @@ impl TxnRequest {
     ///
     /// # Errors
     /// See [`InvalidRequest`].
-    pub(crate) fn to_txn(&self) -> Result<Txn, InvalidRequest> {
+    pub fn to_txn(&self) -> Result<Txn, InvalidRequest> {
         if self.element_count() > ELEMENTS_MAX {
             return Err(TOO_MANY_OPERATIONS.into());
         }
@@ -229,12 +227,12 @@ impl TxnRequest {
     }
 
     /// Whether the transaction has only operations that read.
-    pub(crate) fn is_read_only(&self) -> bool {
+    pub fn is_read_only(&self) -> bool {
         self.success.iter().chain(&self.failure).all(RequestOp::is_read_only)
     }
 
     /// All ranges that the response may have, in the order of the request.
-    pub(crate) fn ranges(&self) -> Vec<RangeRequest> {
+    pub fn ranges(&self) -> Vec<RangeRequest> {
         let operations = self.success.iter().chain(&self.failure);
         let ranges = operations.flat_map(|operation| match &operation.request {
             Some(RequestRange(range)) => vec![range.clone()],
@@ -248,7 +246,7 @@ impl TxnRequest {
 
     /// What the transaction did. The responses inside it have the revision before the first change,
     /// or after it.
-    pub(crate) fn response<R: RangeReader>(
+    pub fn response<R: RangeReader>(
         &self,
         txn_result: &TxnResult,
         [mut now, after]: [i64; 2],

@@ -5,16 +5,16 @@ use bitacora_state::command::{Command, Expiry, Precondition};
 use bitacora_types::{Index, Key, KeyEntry, ValidationError, Value};
 
 use super::range::to_lease_id;
-use crate::api::etcd::proto::compare::CompareTarget;
-use crate::api::etcd::proto::request_op::Request::{RequestDeleteRange, RequestPut};
-use crate::api::etcd::proto::{
+use crate::proto::compare::CompareTarget;
+use crate::proto::request_op::Request::{RequestDeleteRange, RequestPut};
+use crate::proto::{
     CampaignRequest, Compare, DeleteRangeRequest, KeyValue, LeaderKey, PutRequest, RequestOp,
     TxnRequest,
 };
 
 impl CampaignRequest {
     /// The client's key, and its put. A key that is queued already keeps its position.
-    pub(crate) fn enqueue_command(&self) -> Result<(Key, Command), ValidationError> {
+    pub fn enqueue_command(&self) -> Result<(Key, Command), ValidationError> {
         let (sign, id) = (if self.lease < 0 { "-" } else { "" }, self.lease.unsigned_abs());
         let key = Key::new([&self.name, format!("/{sign}{id:x}").as_bytes()].concat())?;
         let (value, precondition) = (Value::new(&self.value)?, Precondition::None);
@@ -25,11 +25,7 @@ impl CampaignRequest {
 
 /// Takes a key out of its queue, unless it was set again after `set_at`: the client may have called
 /// another node, and have the lock now. With `ahead`, only while that key is still queued.
-pub(crate) fn dequeue_command(
-    key: &Key,
-    set_at: Index,
-    ahead: Option<&(Key, KeyEntry)>,
-) -> Command {
+pub fn dequeue_command(key: &Key, set_at: Index, ahead: Option<&(Key, KeyEntry)>) -> Command {
     let has = |key: &Key, field, index: Index| Condition {
         keys: key.into(),
         relation: Relation::Equal,
@@ -43,7 +39,7 @@ pub(crate) fn dequeue_command(
 
 impl KeyValue {
     /// Succeeds if this key is still queued.
-    pub(crate) fn still_queued_txn(&self) -> TxnRequest {
+    pub fn still_queued_txn(&self) -> TxnRequest {
         TxnRequest {
             compare: vec![is_queued(&self.key, self.create_revision)],
             ..TxnRequest::default()
@@ -53,12 +49,12 @@ impl KeyValue {
 
 impl LeaderKey {
     /// Changes the value of the key, if it is still queued.
-    pub(crate) fn proclaim_txn(&self, value: Vec<u8>) -> TxnRequest {
+    pub fn proclaim_txn(&self, value: Vec<u8>) -> TxnRequest {
         conditional_txn(is_queued(&self.key, self.rev), put(self.key.clone(), value, self.lease))
     }
 
     /// Takes the key out of its queue, if it is still there.
-    pub(crate) fn resign_txn(&self) -> TxnRequest {
+    pub fn resign_txn(&self) -> TxnRequest {
         conditional_txn(is_queued(&self.key, self.rev), delete(&self.key))
     }
 }

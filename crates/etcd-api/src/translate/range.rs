@@ -5,9 +5,9 @@ use std::cmp::Ordering;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_types::{Index, Key, KeyEntry, LeaseId};
 
-use crate::api::etcd::errors::{EMPTY_KEY, EtcdError, UNKNOWN_OPTION};
-use crate::api::etcd::proto::range_request::{SortOrder, SortTarget};
-use crate::api::etcd::proto::{KeyValue, RangeRequest, RangeResponse};
+use crate::errors::{EMPTY_KEY, EtcdError, UNKNOWN_OPTION};
+use crate::proto::range_request::{SortOrder, SortTarget};
+use crate::proto::{KeyValue, RangeRequest, RangeResponse};
 
 /// Counted for each key in a response, besides its key and its value.
 const ITEM_BYTES: usize = 160;
@@ -18,7 +18,7 @@ const CHECK_INTERVAL_KEYS: u64 = if cfg!(test) { 2 } else { 1024 };
 ///
 /// # Errors
 /// The key is empty.
-pub(crate) fn key_range(key: &[u8], end: &[u8]) -> Result<KeyRange, EtcdError> {
+pub fn key_range(key: &[u8], end: &[u8]) -> Result<KeyRange, EtcdError> {
     if key.is_empty() {
         return Err(EMPTY_KEY);
     }
@@ -30,17 +30,17 @@ pub(crate) fn key_range(key: &[u8], end: &[u8]) -> Result<KeyRange, EtcdError> {
 }
 
 /// A number in a message. Indexes and sizes never come near 2^63.
-pub(crate) fn to_i64(number: u64) -> i64 {
+pub fn to_i64(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
 /// The index of a revision in a request; `None` for 0 or less, which stands for now.
-pub(crate) fn revision_index(revision: i64) -> Option<Index> {
+pub fn revision_index(revision: i64) -> Option<Index> {
     u64::try_from(revision).ok().filter(|revision| *revision > 0).map(Index::new)
 }
 
 /// A key with its metadata.
-pub(crate) fn to_key_value(key: &Key, entry: &KeyEntry, keys_only: bool) -> KeyValue {
+pub fn to_key_value(key: &Key, entry: &KeyEntry, keys_only: bool) -> KeyValue {
     let metadata = entry.metadata();
     let value = if keys_only { Vec::new() } else { entry.value().as_bytes().to_vec() };
     KeyValue {
@@ -54,7 +54,7 @@ pub(crate) fn to_key_value(key: &Key, entry: &KeyEntry, keys_only: bool) -> KeyV
 }
 
 /// The keys that a request selects from a range. Nothing is copied yet.
-pub(crate) struct Selection<'a> {
+pub struct Selection<'a> {
     items: Vec<(&'a Key, &'a KeyEntry)>,
     keys_only: bool,
     more: bool,
@@ -63,7 +63,7 @@ pub(crate) struct Selection<'a> {
 
 impl Selection<'_> {
     /// The memory that the response takes, roughly.
-    pub(crate) fn estimated_bytes(&self) -> usize {
+    pub fn estimated_bytes(&self) -> usize {
         let size = |(key, entry): &(&Key, &KeyEntry)| {
             let value = if self.keys_only { 0 } else { entry.value().as_bytes().len() };
             key.as_bytes().len().saturating_add(value).saturating_add(ITEM_BYTES)
@@ -73,14 +73,14 @@ impl Selection<'_> {
 
     /// The response without its header and its keys, and the keys, which share their values with
     /// the state.
-    pub(crate) fn detach(self) -> (RangeResponse, Vec<(Key, KeyEntry)>) {
+    pub fn detach(self) -> (RangeResponse, Vec<(Key, KeyEntry)>) {
         let items = self.items.iter().map(|(key, entry)| ((*key).clone(), (*entry).clone()));
         let items = items.collect();
         (Self { items: Vec::new(), ..self }.response(), items)
     }
 
     /// The response without its header.
-    pub(crate) fn response(self) -> RangeResponse {
+    pub fn response(self) -> RangeResponse {
         let Self { items, keys_only, more, count } = self;
         let kvs = items.into_iter().map(|(key, entry)| to_key_value(key, entry, keys_only));
         RangeResponse { header: None, kvs: kvs.collect(), more, count }
@@ -92,14 +92,14 @@ impl RangeRequest {
     ///
     /// # Errors
     /// The key is empty, or a sort option is unknown.
-    pub(crate) fn key_range(&self) -> Result<KeyRange, EtcdError> {
+    pub fn key_range(&self) -> Result<KeyRange, EtcdError> {
         SortOrder::try_from(self.sort_order).map_err(|_| UNKNOWN_OPTION)?;
         SortTarget::try_from(self.sort_target).map_err(|_| UNKNOWN_OPTION)?;
         key_range(&self.key, &self.range_end)
     }
 
     /// The index at which to read; `None` for the current state.
-    pub(crate) fn revision_index(&self) -> Option<Index> {
+    pub fn revision_index(&self) -> Option<Index> {
         revision_index(self.revision)
     }
 
@@ -108,7 +108,7 @@ impl RangeRequest {
     ///
     /// # Errors
     /// Those of `check`.
-    pub(crate) fn select<'a, E>(
+    pub fn select<'a, E>(
         &self,
         found: impl Iterator<Item = (&'a Key, &'a KeyEntry)>,
         mut check: impl FnMut(usize) -> Result<(), E>,
@@ -171,12 +171,12 @@ impl RangeRequest {
 }
 
 /// The lease with this number; `None` for 0, which stands for none.
-pub(crate) fn to_lease_id(number: i64) -> Option<LeaseId> {
+pub fn to_lease_id(number: i64) -> Option<LeaseId> {
     LeaseId::new(number.cast_unsigned())
 }
 
 /// The number of a lease in a message. Only a client chooses a negative one.
-pub(crate) const fn lease_number(lease: LeaseId) -> i64 {
+pub const fn lease_number(lease: LeaseId) -> i64 {
     lease.get().cast_signed()
 }
 

@@ -2,6 +2,6 @@
 //!
 //! A revision is the index of the last log entry that changed a key.
 
-pub(super) mod locks;
-pub(super) mod range;
-pub(super) mod txn;
+pub mod locks;
+pub mod range;
+pub mod txn;

@@ -5,7 +5,7 @@ use super::proto::rpc::Code;
 /// An error with the gRPC code and the message that etcd has for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub(crate) struct EtcdError {
+pub struct EtcdError {
     pub code: Code,
     pub message: &'static str,
 }
@@ -13,7 +13,7 @@ pub(crate) struct EtcdError {
 macro_rules! errors {
     ($($(#[$doc:meta])* $name:ident = $code:ident $message:literal;)+) => {$(
         $(#[$doc])*
-        pub(super) const $name: EtcdError = EtcdError { code: Code::$code, message: $message };
+        pub const $name: EtcdError = EtcdError { code: Code::$code, message: $message };
     )+};
 }
 
