@@ -31,7 +31,7 @@ fn the_reference_is_generated_from_the_metrics_table() {
 }
 
 #[test]
-fn every_name_follows_the_rules_m1() {
+fn every_name_follows_the_rules() {
     let mut names = BTreeSet::new();
     for row in METRICS {
         assert!(names.insert(row.name), "{} is there twice", row.name);
@@ -68,7 +68,7 @@ fn parse_label_names(text: &str) -> BTreeMap<String, BTreeSet<String>> {
 }
 
 #[test]
-fn every_row_is_rendered_with_its_kind_and_labels_and_nothing_else_is_m4() {
+fn every_row_is_rendered_with_its_kind_and_labels_and_nothing_else_is() {
     let metrics = Metrics::new();
     let node2: NodeName = "node2".parse().unwrap();
     metrics.peer(&node2);
@@ -95,7 +95,7 @@ fn every_row_is_rendered_with_its_kind_and_labels_and_nothing_else_is_m4() {
 }
 
 #[test]
-fn every_label_combination_exists_from_the_start_m4() {
+fn every_label_combination_exists_from_the_start() {
     let metrics = Metrics::new();
     let text = metrics.render();
     let rejected = "bitacora_writes_total{op=\"delete\",result=\"rejected\"} 0";
@@ -148,7 +148,7 @@ fn a_request_is_counted_by_route_template_and_status() {
 }
 
 #[test]
-fn peer_metrics_are_exported_only_by_the_leader_m5() {
+fn peer_metrics_are_exported_only_by_the_leader() {
     let metrics = Metrics::new();
     let (node2, node22) = ("node2".parse().unwrap(), "node22".parse().unwrap());
     let peer = metrics.peer(&node2);
@@ -204,7 +204,7 @@ fn duration_gauges_and_counters_are_exported_in_seconds() {
 }
 
 #[test]
-fn nothing_is_lost_when_threads_record_in_the_same_series_during_scrapes_me1() {
+fn nothing_is_lost_when_threads_record_in_the_same_series_during_scrapes() {
     let metrics = &Metrics::new();
     let record = |micros| {
         for _ in 0..20_000 {

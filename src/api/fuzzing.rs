@@ -3,8 +3,8 @@
 //! Used by [`crate::fuzzing`] only; not part of the product.
 //!
 //! # Invariants
-//! - U1 No input causes a panic. An accepted value that is printed and parsed again stays the same.
-//! - U2 The keys and values of a body are no larger than the body, and no key is there twice.
+//! - No input causes a panic. An accepted value that is printed and parsed again stays the same.
+//! - The keys and values of a body are no larger than the body, and no key is there twice.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -17,7 +17,7 @@ use bitacora_types::{ClusterId, Key, NodeName, NodeUrl, parse_duration};
 use bytes::{Buf, Bytes};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
-use super::common::names::KV_PREFIX;
+use super::common::paths::KV_PREFIX;
 use super::common::proposals::messages::{self, Write, WriteResult};
 use super::http::admin::faults::parse_fault;
 use super::http::data::log_entry::txn_json;
@@ -61,7 +61,7 @@ pub(crate) fn fuzz_http_inputs(bytes: &[u8]) {
 
 fn forwarded_writes(body: &Bytes) {
     if let Some(writes) = messages::decode::<Write>(body.clone()) {
-        assert_eq!(messages::decode(messages::encode(&writes)), Some(writes), "U1");
+        assert_eq!(messages::decode(messages::encode(&writes)), Some(writes));
     }
     for result in messages::decode::<WriteResult>(body.clone()).unwrap_or_default() {
         drop(result.into_receipt(None));
@@ -71,20 +71,16 @@ fn forwarded_writes(body: &Bytes) {
 fn frame(bytes: &[u8]) {
     let mut once = bytes.to_vec();
     let Some(length) = h2_authority::rewrite_frame(&mut once) else { return };
-    assert_eq!(once.get(length..), bytes.get(length..), "AU1: the next frame has changed");
+    assert_eq!(once.get(length..), bytes.get(length..), "the next frame has changed");
     let mut twice = once.clone();
-    assert_eq!(
-        h2_authority::rewrite_frame(&mut twice),
-        Some(length),
-        "AU1: the length has changed"
-    );
-    assert_eq!(once, twice, "AU1: the new authority is invalid too");
+    assert_eq!(h2_authority::rewrite_frame(&mut twice), Some(length), "the length has changed");
+    assert_eq!(once, twice, "the new authority is invalid too");
 }
 
 fn transaction(bytes: &[u8]) {
     let Ok(read) = txn::parse(bytes) else { return };
     let written = serde_json::json!(txn_json(&read)).to_string();
-    assert_eq!(txn::parse(written.as_bytes()).ok(), Some(read), "U1: a transaction: {written}");
+    assert_eq!(txn::parse(written.as_bytes()).ok(), Some(read), "a transaction: {written}");
 }
 
 fn query(bytes: &[u8]) {
@@ -120,7 +116,7 @@ fn path(bytes: &[u8]) {
     let read = params::path_key(&uri)
         .ok()
         .map(super::common::auth::access::RequestedKeys::unchecked_for_command);
-    assert_eq!(read, Some(key).filter(|_| !is_dot_segment), "U1: a key in a path");
+    assert_eq!(read, Some(key).filter(|_| !is_dot_segment), "a key in a path");
 }
 
 fn headers(bytes: &[u8]) {
@@ -138,16 +134,16 @@ fn headers(bytes: &[u8]) {
     let _ = (params::prefers_minimal(&headers), params::accepts(&headers, "text/event-stream"));
     let one = headers.get("traceparent").and_then(|value| value.to_str().ok());
     if let Some(context) = one.and_then(TraceContext::parse) {
-        assert_eq!(TraceContext::parse(&context.header()), Some(context), "U1: a trace");
+        assert_eq!(TraceContext::parse(&context.header()), Some(context), "a trace");
     }
 }
 
 fn body(bytes: &Bytes) {
     let Ok(pairs) = put::parse_pairs(bytes) else { return };
     let sizes = pairs.iter().map(|(key, value)| key.as_bytes().len() + value.as_bytes().len());
-    assert!(sizes.sum::<usize>() <= bytes.len(), "U2: larger than the body");
+    assert!(sizes.sum::<usize>() <= bytes.len(), "larger than the body");
     let keys: BTreeSet<_> = pairs.iter().map(|(key, _)| key).collect();
-    assert_eq!(keys.len(), pairs.len(), "U2: a key twice");
+    assert_eq!(keys.len(), pairs.len(), "a key twice");
     assert!(!pairs.is_empty(), "an empty object must be refused");
 }
 
@@ -164,7 +160,7 @@ fn scalar_values(text: &str) {
     assert_round_trip::<ClusterId>(text);
     if let Ok(duration) = parse_duration(text) {
         let printed = format!("{}ms", duration.as_millis());
-        assert_eq!(parse_duration(&printed), Ok(duration), "U1: a duration");
+        assert_eq!(parse_duration(&printed), Ok(duration), "a duration");
     }
     // A membership stores the length of a URL in 16 bits.
     if let Ok(url) = text.parse::<NodeUrl>() {
@@ -178,5 +174,5 @@ fn scalar_values(text: &str) {
 fn assert_round_trip<T: FromStr + ToString + PartialEq>(text: &str) {
     let Ok(read) = text.parse::<T>() else { return };
     let printed = read.to_string();
-    assert!(printed.parse::<T>().is_ok_and(|reparsed| reparsed == read), "U1: {printed:?}");
+    assert!(printed.parse::<T>().is_ok_and(|reparsed| reparsed == read), "{printed:?}");
 }

@@ -10,7 +10,7 @@ use bitacora_config::legacy_env;
 use bitacora_config::load::{self, ServeArgs};
 use bitacora_os::{Os, process, signal};
 use bitacora_telemetry::traces::{Exporter, Settings};
-use bitacora_telemetry::{Metrics, Telemetry, Traces, diagnostics};
+use bitacora_telemetry::{Metrics, Telemetry, Traces, logging};
 use bitacora_types::NodeName;
 
 use super::check::CORRUPTION_ADVICE;
@@ -64,7 +64,7 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
         start_tracing(&environment, &config.node.name, &os, &metrics);
     let name = Some(&config.node.name);
     let layer = exporter.as_ref().map(Exporter::layer);
-    let guard = diagnostics::start(&config.telemetry, name, &metrics, layer);
+    let guard = logging::start(&config.telemetry, name, &metrics, layer);
     let _guard = guard.map_err(|error| CliError::Usage(error.to_string()))?;
     for warning in warnings {
         tracing::warn!(event = "traces_config", "{warning}");

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! # Invariants
-//! - SA1 The file `return` is durable before any data is moved, and each start resumes the move. A
+//! - The file `return` is durable before any data is moved, and each start resumes the move. A
 //!   crash at any moment loses nothing.
 
 use std::io;
@@ -245,7 +245,7 @@ mod tests {
     const ALL: [&str; 4] = ["identity", "log/1.wal", "log/2.wal", "snapshots/1.snap"];
 
     #[test]
-    fn a_crash_at_any_moment_loses_nothing_and_the_next_start_resumes_sa1() {
+    fn a_crash_at_any_moment_loses_nothing_and_the_next_start_resumes() {
         let quarantine = |disk: &MemDisk| {
             schedule(disk, Path::new(DIR), &identity(3), &plan())?;
             run_if_scheduled(disk, &mut config())

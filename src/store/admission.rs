@@ -1,7 +1,7 @@
 //! Admits writes by their cost, and by the backlog of the disks.
 //!
 //! # Invariants
-//! - AM1 A write counts against its tenant until its entry is applied, also if its client has
+//! - A write counts against its tenant until its entry is applied, also if its client has
 //!   disconnected or its deadline has passed.
 
 use std::convert::Infallible;
@@ -20,11 +20,11 @@ use super::{Store, StoreError, WriteOptions};
 /// refused. Half of what the log's queue holds.
 const DISK_BACKLOG_MAX: u64 = 8192;
 const DISKS_BEHIND: &str = "its disk, or those of a majority, cannot keep up";
-/// Maximum time for which an abandoned write counts (AM1).
+/// Maximum time for which an abandoned write counts.
 const ABANDONED_MAX: Duration = Duration::from_mins(1);
 
 /// The permit of writes that are being proposed. If it is dropped, it lasts until the log is
-/// applied (AM1).
+/// applied.
 pub(super) struct InFlight<'a> {
     store: &'a Store,
     permit: Option<WorkPermit>,

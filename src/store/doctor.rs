@@ -4,10 +4,10 @@
 //! function that is listed in `CLUSTER_CHECKS` or `MEMBER_CHECKS`.
 //!
 //! # Invariants
-//! - DX1 Every finding says what to do next.
-//! - DX2 A node is never counted as healthy if it does not respond, if another node responds at its
+//! - Every finding says what to do next.
+//! - A node is never counted as healthy if it does not respond, if another node responds at its
 //!   address, or if it acknowledges nothing to the leader.
-//! - DX3 While no majority responds, no finding tells the operator to empty a directory or to
+//! - While no majority responds, no finding tells the operator to empty a directory or to
 //!   remove a member. Data that only the missing nodes have would be lost.
 //! - A missing measurement never counts as a good one.
 
@@ -50,7 +50,7 @@ impl MemberReport {
         is_it.then_some(report)
     }
 
-    /// What the leader knows of it, corrected by its own report (DX2).
+    /// What the leader knows of it, corrected by its own report.
     fn leader_view(&self, cluster: &str) -> Option<MemberStatus> {
         let mut seen = self.leader_view.clone()?;
         match self.verified_report(cluster) {
@@ -418,7 +418,7 @@ mod tests {
 
     fn diagnosis(members: &[MemberReport]) -> Diagnosis {
         let found = diagnose(CLUSTER, Some(&name("n1")), members);
-        assert!(found.findings.iter().all(|finding| !finding.action.is_empty()), "DX1: {found:?}");
+        assert!(found.findings.iter().all(|finding| !finding.action.is_empty()), "{found:?}");
         found
     }
 
@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreachable_node_leaves_no_fault_tolerance_and_two_stop_writes_dx2() {
+    fn an_unreachable_node_leaves_no_fault_tolerance_and_two_stop_writes() {
         let mut members = three();
         members[2].report = silent();
         assert_eq!(codes(&members), [UNSAFE_NOW, ("unreachable", Severity::Warning)]);
@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_serves_http_but_acknowledges_nothing_is_unhealthy_dx2() {
+    fn a_node_that_serves_http_but_acknowledges_nothing_is_unhealthy() {
         let mut members = three();
         for silence in [None, Some(Duration::from_secs(9))] {
             let seen = members[2].leader_view.as_mut().unwrap();
@@ -554,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn a_non_leader_does_not_report_fault_tolerance_dx2() {
+    fn a_non_leader_does_not_report_fault_tolerance() {
         let mut members = three();
         for member_report in &mut members {
             member_report.leader_view = None;
@@ -564,7 +564,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_node_at_a_members_address_is_a_missing_voter_dx2() {
+    fn a_wrong_node_at_a_members_address_is_a_missing_voter() {
         let strange: [fn(&mut Report); 3] = [
             |report| report.cluster_id = Some("another".to_owned()),
             |report| report.node = "n9".to_owned(),
@@ -620,7 +620,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_majority_nobody_is_told_to_empty_a_directory_or_to_remove_a_member_dx3() {
+    fn without_a_majority_nobody_is_told_to_empty_a_directory_or_to_remove_a_member() {
         let advice = |found: &Diagnosis| {
             let texts: Vec<_> = found.findings.iter().map(|one| one.action.as_str()).collect();
             texts.join("\n")

@@ -7,9 +7,9 @@
 //! shorter.
 //!
 //! # Invariants
-//! - EL1 A lease expires only after its TTL has passed without a confirmed keep-alive, while this
+//! - A lease expires only after its TTL has passed without a confirmed keep-alive, while this
 //!   node led a majority and ran without a pause.
-//! - EL2 After its revocation was proposed, a lease accepts no more keep-alives from this leader.
+//! - After its revocation was proposed, a lease accepts no more keep-alives from this leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -31,7 +31,7 @@ use super::{Role, Store, StoreError};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How much time counts from one poll to the next, besides a heartbeat interval: [`POLL_INTERVAL`]
 /// and a little more. If the responses of a majority are further apart, this node was cut off or
-/// suspended, and clients could not reach it (EL1).
+/// suspended, and clients could not reach it.
 const CLOCK_STEP_MAX: Duration = Duration::from_millis(150);
 /// Maximum new leases that get a deadline in one poll. More would delay other work.
 const NEW_LEASES_PER_POLL_MAX: usize = 10_000;
@@ -56,7 +56,7 @@ pub(super) struct LeaseDeadlines {
     newest: Option<(Index, LeaseId)>,
     by_id: BTreeMap<LeaseId, Deadline>,
     by_deadline: BTreeSet<(Duration, LeaseId)>,
-    /// Leases that this leader has proposed to revoke (EL2), each with the index of its grant.
+    /// Leases that this leader has proposed to revoke, each with the index of its grant.
     expiring: BTreeMap<LeaseId, Index>,
 }
 
@@ -201,7 +201,6 @@ impl LeaseDeadlines {
 /// A lease, as the leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseReport {
-    /// Its id.
     pub id: LeaseId,
     /// How long it lasts without a keep-alive.
     pub ttl: Duration,
@@ -285,7 +284,7 @@ impl Store {
     }
 
     /// Keeps the deadlines up to date while a slow disk writes a revocation. Clients reach
-    /// this leader meanwhile, so the time counts (EL1).
+    /// this leader meanwhile, so the time counts.
     async fn keep_deadlines_current(&self) -> Infallible {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -329,8 +328,8 @@ impl Store {
     /// [`Store::confirm_leadership`].
     ///
     /// # Errors
-    /// [`StoreError::NoSuchLease`] if it has expired or was revoked, [`StoreError::PermissionDenied`],
-    /// [`StoreError::NotLeader`].
+    /// [`StoreError::NoSuchLease`] if it has expired or was revoked,
+    /// [`StoreError::PermissionDenied`], [`StoreError::NotLeader`].
     pub fn keep_alive(
         &self,
         principal: Option<&Principal>,
@@ -411,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revocation_is_proposed_until_it_is_committed_el2() {
+    fn a_revocation_is_proposed_until_it_is_committed() {
         let ((view, lease), mut deadlines) = (one_lease(), LeaseDeadlines::default());
         assert_eq!(advance_to(&mut deadlines, &view, (0..500).step_by(100)), []);
         assert_eq!(advance_to(&mut deadlines, &view, [500]), [lease]);
@@ -422,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_inherits_the_rest_of_a_lease_unless_it_has_renewed_it_el1() {
+    fn a_leader_inherits_the_rest_of_a_lease_unless_it_has_renewed_it() {
         let ((view, lease), mut old) = (one_lease(), LeaseDeadlines::default());
         advance_to(&mut old, &view, [0, 200, 400]);
         let rest: Vec<_> = old.report(lease.0, Duration::from_millis(450)).collect();
@@ -437,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lease_clock_pauses_while_the_leader_has_no_majority_el1() {
+    fn the_lease_clock_pauses_while_the_leader_has_no_majority() {
         let ((view, lease), mut deadlines) = (one_lease(), LeaseDeadlines::default());
         assert_eq!(advance_to(&mut deadlines, &view, [0, 100, 60_000, 60_100]), []);
         assert_eq!(advance_to(&mut deadlines, &view, [60_200]), [lease]);

@@ -4,7 +4,7 @@
 //! the queue. The clients with the oldest keys have the lock. etcd's clients do the same.
 //!
 //! # Invariants
-//! - LK1 A client that has the lock keeps it until its key is gone: new keys are always younger.
+//! - A client that has the lock keeps it until its key is gone: new keys are always younger.
 //! - The index at which a key was created grows from one owner to the next. Other systems can
 //!   refuse an index that is smaller than one they have already seen.
 
@@ -177,7 +177,7 @@ impl Store {
     }
 
     /// Waits until the key that was created at `own` is the first in the queue. False if the key is
-    /// gone. Any node may wait that has applied `own`: keys before it never come back (LK1).
+    /// gone. Any node may wait that has applied `own`: keys before it never come back.
     ///
     /// # Errors
     /// As [`Store::lock_queue`].

@@ -2,9 +2,9 @@
 //! Independent of HTTP.
 //!
 //! # Invariants
-//! - ST1 If an error occurs before [`Consensus::propose`], the outcome is `not_applied`. If it
+//! - If an error occurs before [`Consensus::propose`], the outcome is `not_applied`. If it
 //!   occurs later, the outcome is `unknown`, unless consensus has reported one.
-//! - ST2 No call outlives its deadline.
+//! - No call outlives its deadline.
 //! - A linearizable read waits for a barrier that is taken after the request has arrived, and
 //!   returns everything up to it.
 

@@ -51,7 +51,7 @@ pub struct ReadOutput<T> {
 }
 
 impl<T> ReadOutput<T> {
-    /// The same response in another form.
+    /// Converts the value, and keeps its index and staleness.
     pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> ReadOutput<U> {
         ReadOutput { value: convert(self.value), index: self.index, staleness: self.staleness }
     }
@@ -60,7 +60,6 @@ impl<T> ReadOutput<T> {
 /// Which keys to list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListQuery {
-    /// The keys.
     pub keys: KeyRange,
     /// The maximum number of keys and folders.
     pub limit: usize,

@@ -6,7 +6,7 @@
 //! queued, so a slow reader holds no memory.
 //!
 //! # Invariants
-//! - SU1 No change of an idle subscription's keys lies between its start and [`Registry::next`].
+//! - No change of an idle subscription's keys lies between its start and [`Registry::next`].
 //!   So it stays valid however much history is evicted.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -324,7 +324,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_change_wakes_exactly_the_idle_subscriptions_of_its_key_su1(
+        fn a_change_wakes_exactly_the_idle_subscriptions_of_its_key(
             steps in vec(("[a-d]{0,3}", proptest::option::of("[a-d]{0,3}"), 0..8_u8), 1..400),
         ) {
             let (mut registry, inbox) = (Registry::default(), Arc::new(Inbox::default()));

@@ -4,7 +4,7 @@
 //! on all nodes and for all streams, and no clock decides what an entry does.
 //!
 //! # Invariants
-//! - ET1 A wrong clock of a minority of the nodes expires no token early.
+//! - A wrong clock of a minority of the nodes expires no token early.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -152,7 +152,7 @@ impl Store {
     }
 
     /// The time that the clocks of a majority of the voters have reached, in milliseconds since
-    /// 1970 (ET1). Only a leader knows the other clocks; another node has only its own.
+    /// 1970. Only a leader knows the other clocks; another node has only its own.
     fn quorum_wall_unix_ms(&self) -> u64 {
         let (status, me) = (self.status(), self.identity().node);
         if status.role != Role::Leader {

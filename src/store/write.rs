@@ -1,6 +1,4 @@
 //! Writes: admits them, checks capacity, proposes them, and builds the receipt.
-//!
-//! Keeps invariants ST1 and ST2, listed in `mod.rs`.
 
 use std::time::Duration;
 
@@ -46,7 +44,6 @@ pub struct WriteOptions {
     pub durable_on: Option<RaftId>,
     /// The trace context of the request.
     pub trace: Option<TraceContext>,
-    /// The deadline.
     pub deadline: Instant,
 }
 
@@ -222,7 +219,7 @@ impl Store {
         self.inner.consensus.raft.capture_outcome()
     }
 
-    /// Makes sure that all members can read commands of this format (UP1).
+    /// Makes sure that all members can read commands of this format.
     async fn require_format(&self, format: Format, deadline: Instant) -> Result<(), StoreError> {
         if format > Format::OLDEST {
             Box::pin(self.inner.consensus.ensure_cluster_format(format, deadline)).await?;

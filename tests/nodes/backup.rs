@@ -231,7 +231,7 @@ fn restore_alongside_old_cluster(
 }
 
 #[test]
-fn no_restore_reuses_an_index_or_a_lease_of_an_earlier_cluster_rs2() {
+fn no_restore_reuses_an_index_or_a_lease_of_an_earlier_cluster() {
     let mut cluster = Cluster::start(1, &[]);
     let (file, directory) = (cluster.path().join("backup"), cluster.path().to_owned());
     cluster.nodes[0].send(&put("/v1/kv/a", "1")).expect_status(200);

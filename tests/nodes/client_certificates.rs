@@ -154,7 +154,7 @@ fn a_certificate_reads_and_writes_all_keys_at_any_node_under_its_own_name() {
 }
 
 #[test]
-fn a_client_certificate_never_authenticates_a_node_sc4() {
+fn a_client_certificate_never_authenticates_a_node() {
     let setup = Setup::start(1);
     let (node, tls) = (&setup.cluster.nodes[0], setup.client("node.bitacora.internal"));
     for route in ["/propose", "/append", "/control"] {

@@ -41,7 +41,7 @@ fn write(node: &Node, key: &str, value: impl Into<Vec<u8>>) -> i64 {
 }
 
 #[test]
-fn a_revision_of_any_size_comes_in_one_response_or_in_fragments_ew1() {
+fn a_revision_of_any_size_comes_in_one_response_or_in_fragments() {
     let cluster = Cluster::start(1, &["--memory-max-bytes", "536870912"]);
     let node = &cluster.nodes[0];
     // The keys alone exceed a message, and so do the values.
@@ -91,7 +91,7 @@ fn thousands_of_watches_in_one_stream_catch_up_and_then_report_progress() {
     let responses = responses.take_while(|response| response.watch_id >= 0);
     let mut ids: Vec<_> = responses.filter(|it| !it.created).map(|it| it.watch_id).collect();
     ids.sort();
-    assert!(ids.into_iter().eq(0..WATCHES as i64), "each watch gets the change once (EW2)");
+    assert!(ids.into_iter().eq(0..WATCHES as i64), "each watch gets the change once");
 
     // The watched key is the last of many, and all watches are idle.
     let keys = (0..2000).map(|number| format!("a/{number}")).chain(["k/b".to_owned()]);

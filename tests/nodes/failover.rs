@@ -120,7 +120,7 @@ fn every_acknowledged_write_is_on_all_nodes_after_all_were_killed_at_once_under_
 }
 
 #[test]
-fn a_lost_peer_and_a_lost_majority_are_logged_once_and_so_is_their_return_tr3() {
+fn a_lost_peer_and_a_lost_majority_are_logged_once_and_so_is_their_return() {
     let mut cluster = Cluster::start(3, &["--log-level", "info,bitacora=debug"]);
     let (leader, followers) = (cluster.leader(), cluster.followers());
     let lines = |cluster: &Cluster, event: &str| {

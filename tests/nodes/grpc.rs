@@ -365,7 +365,7 @@ fn etcd_and_native_locks_exclude_each_other_across_a_failover() {
 }
 
 #[test]
-fn an_aborted_lock_call_keeps_the_queue_position_of_a_later_call_ek2() {
+fn an_aborted_lock_call_keeps_the_queue_position_of_a_later_call() {
     let mut cluster = Cluster::start_three();
     let [first, second] = cluster.followers()[..] else { panic!("two followers") };
     let [mut one, mut other] = [first, second].map(|at| Client::connect(cluster.nodes[at].port));
@@ -386,7 +386,7 @@ fn an_aborted_lock_call_keeps_the_queue_position_of_a_later_call_ek2() {
 }
 
 #[test]
-fn duplicate_lock_calls_that_are_canceled_together_all_leave_the_queue_ek1() {
+fn duplicate_lock_calls_that_are_canceled_together_all_leave_the_queue() {
     let cluster = Cluster::start(1, &[]);
     let mut client = Client::connect(cluster.nodes[0].port);
     enqueue_for_lock(&mut client, 1, 0).next::<LockResponse>().unwrap();

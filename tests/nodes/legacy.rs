@@ -296,7 +296,7 @@ fn the_terminals_show_the_messages_in_spanish_with_keys_and_without_values() {
 }
 
 #[test]
-fn the_first_node_leads_again_after_each_return_but_does_not_undo_a_transfer_pl1() {
+fn the_first_node_leads_again_after_each_return_but_does_not_undo_a_transfer() {
     let mut cluster = legacy_cluster(&[]);
     start_in_order([0, 1, 2], &mut cluster);
     let another_leads = |cluster: &Cluster| {
@@ -337,7 +337,7 @@ fn journal_up_to(cluster: &Cluster, name: &str, key: &str) -> Vec<serde_json::Va
 
 #[test]
 #[ignore = "slow: run .ci/night slow"]
-fn the_journals_have_each_write_once_and_agree_after_kills_jo1_jo2() {
+fn the_journals_have_each_write_once_and_agree_after_kills() {
     use std::os::unix::fs::PermissionsExt;
     let mut cluster = legacy_cluster(&[("BITACORA_ELECTION_TIMEOUT_MAX", "6s")]);
     start_in_order([0, 1, 2], &mut cluster);
@@ -375,7 +375,7 @@ fn the_journals_have_each_write_once_and_agree_after_kills_jo1_jo2() {
 }
 
 #[test]
-fn a_journal_that_cannot_be_written_is_completed_later_and_no_two_nodes_share_one_jo3_jo4() {
+fn a_journal_that_cannot_be_written_is_completed_later_and_no_two_nodes_share_one() {
     let mut cluster = legacy_cluster(&[("ARCHIVO_LOG", "logs/registro.log")]);
     start_in_order([0, 1, 2], &mut cluster);
     assert_first_node_accepts_writes(&cluster);
@@ -391,7 +391,7 @@ fn a_journal_that_cannot_be_written_is_completed_later_and_no_two_nodes_share_on
 
 #[test]
 #[ignore = "slow: run .ci/night slow"]
-fn the_journal_records_the_range_that_a_snapshot_skipped_jo1() {
+fn the_journal_records_the_range_that_a_snapshot_skipped() {
     let mut cluster = legacy_cluster(&[
         ("BITACORA_SNAPSHOT_ENTRIES", "100"),
         ("BITACORA_LOG_KEEP_BYTES", "0"),

@@ -58,7 +58,7 @@ fn a_lock_keeps_its_holder_when_an_etcd_snapshot_is_restored() {
 }
 
 #[test]
-fn a_waiter_whose_token_expires_leaves_the_queue_ek1() {
+fn a_waiter_whose_token_expires_leaves_the_queue() {
     let cluster = Cluster::start_secured(1, &[], &secret::new());
     let node = &cluster.nodes[0];
     let token = create_token(node, "web", r#""read":["job"],"write":["job"]"#);
@@ -72,7 +72,7 @@ fn a_waiter_whose_token_expires_leaves_the_queue_ek1() {
 }
 
 #[test]
-fn a_call_whose_responses_are_lost_has_an_unknown_outcome_and_leaves_the_queue_later_ek1() {
+fn a_call_whose_responses_are_lost_has_an_unknown_outcome_and_leaves_the_queue_later() {
     let cluster = Cluster::start(3, &["--enable-faults"]);
     let (leader, follower) =
         (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.followers()[0]]);

@@ -1,5 +1,5 @@
-//! Checks what `ES_LIDER` adds, at the end of a run: the journals (JO1, JO2), and the return of the
-//! preferred leader (PL1).
+//! Checks what `ES_LIDER` adds, at the end of a run: the journals, and the return of the
+//! preferred leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

@@ -135,14 +135,14 @@ impl Fault {
             Self::LossBySize => "fault: loss by size",
             Self::DiskError => "fault: disk error",
             Self::FullDisk => "fault: full disk",
-            Self::BitFlip => "fault: rot",
+            Self::BitFlip => "fault: bit flip",
             Self::DiskLoss => "fault: lost disk",
-            Self::DiskRollback => "fault: forgetful disk",
+            Self::DiskRollback => "fault: disk rollback",
             Self::Stop => "fault: stop",
             Self::Transfer => "fault: transfer",
             Self::Join => "fault: join",
             Self::Remove => "fault: remove",
-            Self::MembershipChurn => "fault: hurry",
+            Self::MembershipChurn => "fault: membership churn",
             Self::ClockJump => "fault: clock jump",
         }
     }

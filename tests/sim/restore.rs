@@ -1,4 +1,4 @@
-//! Checks at the end of a run that no index is used again after a restore (RS2). The backup is
+//! Checks at the end of a run that no index is used again after a restore. The backup is
 //! older than the end of the lost cluster, and is restored twice.
 
 use std::path::Path;

@@ -1,5 +1,5 @@
 //! Checks at the end of a run that a leader does not upgrade to a format which its followers cannot
-//! read (UP2).
+//! read.
 
 use std::time::Duration;
 

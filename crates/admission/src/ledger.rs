@@ -1,9 +1,9 @@
 //! Records which connection holds how much memory and how many sockets, and decides who gives way.
 //!
 //! # Invariants
-//! - LG1 The totals are the sums of all accounts that are not evicted. An evicted account counts no
+//! - The totals are the sums of all accounts that are not evicted. An evicted account counts no
 //!   more, because its connection ends at the next poll.
-//! - LG2 A tenant is evicted by another one only if it holds clearly more.
+//! - A tenant is evicted by another one only if it holds clearly more.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -202,7 +202,7 @@ impl Ledger {
         self.update(id, |it| it.held.change(Amounts::of(pool, amount), u64::saturating_sub));
     }
 
-    /// Changes an account that is not evicted, and keeps the totals current (LG1).
+    /// Changes an account that is not evicted, and keeps the totals current.
     fn update(&mut self, id: u64, change: impl FnOnce(&mut Entry)) {
         let Some(entry) = self.accounts.get_mut(&id).filter(|it| !it.is_evicted) else { return };
         let before = entry.standing();
@@ -262,7 +262,7 @@ impl Ledger {
         Room::Evicted(victim)
     }
 
-    /// The largest tenant, if it holds a quarter more than `tenant` would with `amount` (LG2).
+    /// The largest tenant, if it holds a quarter more than `tenant` would with `amount`.
     fn larger_tenant(&self, tenant: &Tenant, pool: Pool, amount: u64) -> Option<&Tenant> {
         let weigh = |tenant: &Tenant, held: u64| {
             held.saturating_mul(if *tenant == Tenant::Anonymous { ANONYMOUS_WEIGHT } else { 1 })

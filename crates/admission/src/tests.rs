@@ -54,7 +54,7 @@ async fn one_tenant_may_use_everything_but_the_reserves_of_higher_classes() {
 }
 
 #[tokio::test]
-async fn a_small_tenant_evicts_the_largest_one_and_never_the_reverse_lg2() {
+async fn a_small_tenant_evicts_the_largest_one_and_never_the_reverse() {
     let admission = admission();
     let hog = |bytes| {
         let (account, budget, busy) = request(&admission, "hog", Class::Regular);
@@ -66,7 +66,7 @@ async fn a_small_tenant_evicts_the_largest_one_and_never_the_reverse_lg2() {
     assert_eq!([&small.0, &large.0].map(is_evicted), [false, true]);
     assert!(hog(35 * MIB).1.is_err() && !is_evicted(&victim));
     drop((small, large));
-    assert_eq!(lock(&admission.0.ledger).used(Pool::Memory), 10 * MIB as u64 + 1, "LG1");
+    assert_eq!(lock(&admission.0.ledger).used(Pool::Memory), 10 * MIB as u64 + 1);
 }
 
 #[tokio::test]

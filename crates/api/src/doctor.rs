@@ -121,13 +121,11 @@ pub struct Report {
     /// What it waits for while it belongs to no cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<String>,
-    /// Its raft id.
     pub raft_id: Option<u64>,
     /// The version of bitacora that it runs.
     pub version: String,
     /// `leader`, `follower`, `candidate` or `learner`.
     pub role: String,
-    /// Its term.
     pub term: u64,
     /// The last index that it knows to be committed.
     pub commit_index: Option<u64>,
@@ -222,7 +220,6 @@ pub struct Security {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ExpiringToken {
-    /// Its name.
     pub name: String,
     /// The time that it has left.
     pub remaining_ms: u64,

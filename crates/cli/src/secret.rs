@@ -193,6 +193,8 @@ fn apply_rotation_step(
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
+    use bitacora_security::secret::Secret;
+
     use super::*;
 
     #[test]

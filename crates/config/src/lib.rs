@@ -166,7 +166,6 @@ pub enum Bootstrap {
 /// An initial member.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Peer {
-    /// Its name.
     pub name: NodeName,
     /// The URL at which other nodes reach it.
     pub url: NodeUrl,
@@ -231,7 +230,6 @@ pub struct BackupConfig {
 pub struct TelemetryConfig {
     /// A level, or a filter like `info,bitacora_consensus=debug`.
     pub log_level: String,
-    /// `log_format`.
     pub log_format: LogFormat,
     /// Spanish if `ES_LIDER` is set.
     pub language: LogLanguage,

@@ -22,7 +22,6 @@ use super::transcript::Transcript;
 /// What was left of a lease when its leader last had a majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RemainingLease {
-    /// The lease.
     pub id: LeaseId,
     /// The index of the entry that granted it.
     pub granted: Index,

@@ -4,10 +4,10 @@
 //! So data with a checksum is tested twice: as the input has it, and with a correct checksum.
 //!
 //! # Invariants
-//! - Z1 No input causes a panic. An accepted value that is encoded and decoded again stays the
+//! - No input causes a panic. An accepted value that is encoded and decoded again stays the
 //!   same. If a format has only one way to encode a value, the bytes stay the same too.
-//! - Z2 If one bit of data with a checksum is flipped, the data is refused.
-//! - Z3 Equal histories give equal states and hashes, also if a node starts from a snapshot in
+//! - If one bit of data with a checksum is flipped, the data is refused.
+//! - Equal histories give equal states and hashes, also if a node starts from a snapshot in
 //!   between.
 
 use std::path::Path;
@@ -67,11 +67,11 @@ fn check_envelope(body: &Bytes) {
     let (me, other) = (address(RaftId::new(1)), address(RaftId::new(2)));
     if let Ok((from, inside)) = open(me, body) {
         let sealed = seal(NodeIdentity { node: from, ..me }, me.node, &inside);
-        assert_eq!(sealed, *body, "Z1: an envelope");
+        assert_eq!(sealed, *body, "an envelope");
     }
     let sealed = seal(other, me.node, body);
     let opened = open(me, &sealed).ok();
-    assert_eq!(opened, Some((other.node, body.clone())), "Z1: an envelope of this program");
+    assert_eq!(opened, Some((other.node, body.clone())), "an envelope of this program");
     assert!(open(other, &sealed).is_err(), "a message for another node");
     let foreign = NodeIdentity { cluster: ClusterId::from_bytes([8; 16]), ..me };
     assert!(open(foreign, &sealed).is_err(), "a message for another cluster");
@@ -92,7 +92,7 @@ pub fn fuzz_state_machine(bytes: &[u8]) {
         let encoded = Bytes::copy_from_slice(take_length_prefixed(&mut input));
         let read = decode_proposal(&encoded);
         if let Ok(proposal) = &read {
-            assert_eq!(encode_proposal(proposal), encoded, "Z1: a proposal");
+            assert_eq!(encode_proposal(proposal), encoded, "a proposal");
             let given: usize = match proposal.command.without_write_id() {
                 Command::Put { key, value, .. } => key.as_bytes().len() + value.as_bytes().len(),
                 Command::Delete { key, .. } => key.as_bytes().len(),
@@ -115,7 +115,7 @@ pub fn fuzz_state_machine(bytes: &[u8]) {
         let entry = read.ok();
         let outcome = state.apply(at, entry.clone());
         if let Some(copy) = &mut copy {
-            assert_eq!(copy.apply(at, entry), outcome, "Z3: an outcome");
+            assert_eq!(copy.apply(at, entry), outcome, "an outcome");
         }
         if takes_snapshot {
             copy = Some(snapshot_round_trip(&state));
@@ -126,16 +126,16 @@ pub fn fuzz_state_machine(bytes: &[u8]) {
     assert_eq!(
         hash(&snapshot_round_trip(&state)),
         hash(&state),
-        "Z3: the incremental hash and a new one"
+        "the incremental hash and a new one"
     );
-    assert!(copy.is_none_or(|copy| hash(&copy) == hash(&state)), "Z3: the state after a snapshot");
+    assert!(copy.is_none_or(|copy| hash(&copy) == hash(&state)), "the state after a snapshot");
 }
 
 /// The state after it was written to a snapshot and read again.
 fn snapshot_round_trip(state: &State) -> State {
     let bytes = encoded(state, b"");
     let read = snapshot::decode(&*bytes, u64::MAX).map_err(|error| error.to_string());
-    assert!(read.is_ok(), "Z1: a snapshot of this program is read: {:?}", read.err());
+    assert!(read.is_ok(), "a snapshot of this program is read: {:?}", read.err());
     read.map(|(state, _)| state).unwrap_or_default()
 }
 
@@ -177,7 +177,7 @@ fn with_checksum_line(bytes: &[u8]) -> Vec<u8> {
 
 fn check_snapshot(bytes: &[u8]) {
     if let Ok((state, extra)) = snapshot::decode(bytes, u64::MAX) {
-        assert_eq!(encoded(&state, &extra), bytes, "Z1: a snapshot");
+        assert_eq!(encoded(&state, &extra), bytes, "a snapshot");
     }
     if let Some(state) = raft::load_as_snapshot(bytes) {
         assert!(!encoded(&state, b"").is_empty());
@@ -202,7 +202,7 @@ fn check_identity(bytes: &[u8]) {
         assert!(read.is_some(), "an existing file is an identity or an error");
         let Some(read) = read else { continue };
         assert!(identity::save(&disk, dir, &read).is_ok(), "an identity can be saved");
-        assert_eq!(identity::load(&disk, dir).ok().flatten(), Some(read), "Z1: an identity");
+        assert_eq!(identity::load(&disk, dir).ok().flatten(), Some(read), "an identity");
     }
 }
 
@@ -223,7 +223,7 @@ fn check_generated_snapshot(bytes: &[u8]) {
     let intact = encoded(&state, &extra);
     let read =
         snapshot::decode(&*intact, u64::MAX).map(|(read, extra)| (encoded(&read, &extra), extra));
-    assert!(read.is_ok_and(|(again, read)| again == intact && read == *extra), "Z1: a snapshot");
+    assert!(read.is_ok_and(|(again, read)| again == intact && read == *extra), "a snapshot");
     assert_bit_flip_refused(&intact, |flipped| snapshot::decode(flipped, u64::MAX).is_err());
 }
 
@@ -269,5 +269,5 @@ fn assert_bit_flip_refused(bytes: &[u8], is_refused: impl Fn(&[u8]) -> bool) {
     if let Some(target) = flipped.get_mut(at) {
         *target ^= 1 << (choice & 7);
     }
-    assert!(is_refused(&flipped), "Z2: bit {} of byte {at} flipped", choice & 7);
+    assert!(is_refused(&flipped), "bit {} of byte {at} flipped", choice & 7);
 }

@@ -37,7 +37,6 @@ const RANDOM_ID_MASK: u64 = (1 << 52) - 1;
 /// The identity of a node in its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster.
     pub cluster: ClusterId,
     /// This node's name.
     pub name: NodeName,
@@ -67,9 +66,7 @@ pub struct JoinInfo {
 /// An initial member and its id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitialMember {
-    /// Its id.
     pub node: RaftId,
-    /// Its name.
     pub name: NodeName,
     /// Its URL for other nodes.
     pub url: NodeUrl,
@@ -81,7 +78,7 @@ pub enum IdentityError {
     /// The disk failed.
     #[error("cannot read or write the identity file: {0}")]
     Io(#[from] io::Error),
-    /// There is an identity already, and it is never replaced (FO2).
+    /// There is an identity already, and it is never replaced.
     #[error("this node has an identity already")]
     AlreadyExists,
     /// This release cannot read the data directory.

@@ -5,9 +5,9 @@
 //! was left at the end of the term before.
 //!
 //! # Invariants
-//! - LH1 A node reports the deadlines of a term only after it has seen a later one. Then it accepts
+//! - A node reports the deadlines of a term only after it has seen a later one. Then it accepts
 //!   no more keep-alives in that term.
-//! - LH2 A leader asks only for the term just before its own, so no other leader can have accepted
+//! - A leader asks only for the term just before its own, so no other leader can have accepted
 //!   a keep-alive in between.
 
 use std::time::Duration;
@@ -70,7 +70,7 @@ impl Raft {
     }
 }
 
-/// A page of the leases at the end of `term` (LH1).
+/// A page of the leases at the end of `term`.
 pub(crate) fn remaining_leases(raft: &Raft, term: u64, from: u64) -> Vec<LeaseRecord> {
     let source = raft.context().lease_source.get().filter(|_| raft.term().get() > term);
     let Some((source, from)) = source.zip(LeaseId::new(from)) else { return Vec::new() };

@@ -23,7 +23,7 @@
 //! | `fuzzing` | what the fuzzer checks |
 //!
 //! # Invariants
-//! - C3 A fatal error of the log or of openraft stops the node ([`Raft::wait_for_failure`]).
+//! - A fatal error of the log or of openraft stops the node ([`Raft::wait_for_failure`]).
 
 pub mod archive;
 mod context;
@@ -116,11 +116,8 @@ pub struct ConsensusParts {
     pub transport: Arc<dyn Transport>,
     /// Background tasks.
     pub tasks: Tasks,
-    /// Metrics.
     pub metrics: Arc<Metrics>,
-    /// The spans of replication.
     pub spans: ReplicationSpans,
-    /// The memory of the process.
     pub memory: Arc<ProcessMemory>,
     /// The state of the disk.
     pub health: DiskHealth,

@@ -9,8 +9,8 @@
 //! and each further write links the batch (docs/adr/0017-spans-of-requests.md).
 //!
 //! # Invariants
-//! - SP1 Memory is bounded: the last 4096 recorded writes are remembered.
-//! - SP2 While nothing is recorded, a query costs one atomic load.
+//! - Memory is bounded: the last 4096 recorded writes are remembered.
+//! - While nothing is recorded, a query costs one atomic load.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_without_recorded_writes_makes_no_span_sp2() {
+    fn a_range_without_recorded_writes_makes_no_span() {
         let (traces, kept) = collecting_traces(Sampler::default());
         let spans = ReplicationSpans::new(traces);
         spans.record_sync(&synced(5, 5));
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_bounded_sp1() {
+    fn memory_is_bounded() {
         let (traces, _kept) = collecting_traces(Sampler::default());
         let spans = ReplicationSpans::new(traces);
         for index in 1..=2 * MARKS_MAX as u64 {

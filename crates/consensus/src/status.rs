@@ -35,9 +35,7 @@ impl Role {
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
     pub node: RaftId,
-    /// Its name.
     pub name: NodeName,
     /// The URL at which other nodes reach it now.
     pub url: NodeUrl,
@@ -53,9 +51,7 @@ pub type Members = Arc<[Arc<Member>]>;
 /// The status of a node.
 #[derive(Debug, Clone)]
 pub struct Status {
-    /// Its term.
     pub term: Term,
-    /// Its role.
     pub role: Role,
     /// The leader, as far as the node knows.
     pub leader: Option<RaftId>,
@@ -73,7 +69,6 @@ pub struct Status {
     pub quorum_age: Option<Duration>,
     /// On a leader that transfers leadership and accepts no proposals: the node that is to lead.
     pub successor: Option<RaftId>,
-    /// The members.
     pub members: Members,
     /// Number of voters that are a majority. While the voters change: the larger number of both
     /// sets.

@@ -7,9 +7,9 @@
 //! The leader polls each member for the newest format that it supports.
 //!
 //! # Invariants
-//! - UP1 A command of a newer format is proposed only after an `Upgrade` to this format was
+//! - A command of a newer format is proposed only after an `Upgrade` to this format was
 //!   applied.
-//! - UP2 An `Upgrade` is proposed only after each member, learners too, has reported that it
+//! - An `Upgrade` is proposed only after each member, learners too, has reported that it
 //!   supports the format.
 
 use std::time::Duration;
@@ -66,7 +66,7 @@ impl Consensus {
         Ok(())
     }
 
-    /// Whether commands of `format` can be proposed now (UP1).
+    /// Whether commands of `format` can be proposed now.
     fn is_upgraded(&self, format: Format) -> bool {
         self.raft.with_state(StateView::format) >= format
     }
@@ -78,7 +78,7 @@ impl Consensus {
     }
 
     async fn propose_upgrade(&self, format: Format, deadline: Instant) -> Result<(), ProposeError> {
-        // No node is admitted meanwhile (UP2).
+        // No node is admitted meanwhile.
         let guard = self.cluster.lock_membership(deadline).await;
         let _guard = guard.map_err(|why| ProposeError::NotProposed(why.to_string()))?;
         if self.is_upgraded(format) || !self.all_members_support(format) {

@@ -18,7 +18,7 @@ const BUFFERS_BYTES: usize = 8 << 20;
 pub struct Export {
     view: StateView,
     revision: Index,
-    /// The keys that this revision has deleted: a watch may still start at it (ES3).
+    /// The keys that this revision has deleted: a watch may still start at it.
     deleted: Vec<Key>,
 }
 

@@ -15,7 +15,7 @@ use crate::import::import_database;
 const PAGE_SIZE: usize = 128;
 
 /// Reads a database without checking its hash. What is accepted must be a valid state, and survive
-/// an export (ES1, ES2).
+/// an export.
 pub fn fuzz_database(bytes: &[u8]) {
     let read = |bytes: &[u8]| import_database(Cursor::new(bytes), bytes.len() as u64);
     let Ok(imported) = read(bytes) else { return };

@@ -4,9 +4,9 @@
 //! SHA-256 hash. `docs/adr/0033-etcd-snapshots.md` has the reasons.
 //!
 //! # Invariants
-//! - ES1 Keys keep their values, revisions, versions and leases in both directions.
-//! - ES2 A damaged file is an error. Reading takes time and memory in proportion to its length.
-//! - ES3 etcd continues at the revision of the state or above, and refuses a watch that would miss
+//! - Keys keep their values, revisions, versions and leases in both directions.
+//! - A damaged file is an error. Reading takes time and memory in proportion to its length.
+//! - etcd continues at the revision of the state or above, and refuses a watch that would miss
 //!   an event.
 
 mod bbolt;

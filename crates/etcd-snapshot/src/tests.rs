@@ -23,7 +23,7 @@ fn export(state: &State) -> Vec<u8> {
 }
 
 #[test]
-fn keys_and_leases_survive_an_export_and_an_import_es1() {
+fn keys_and_leases_survive_an_export_and_an_import() {
     for keys in [0, 1, 2, 100, 5000] {
         let (state, small_pages) = (sample(keys), seed(keys));
         let bytes = export(&state);
@@ -38,7 +38,7 @@ fn keys_and_leases_survive_an_export_and_an_import_es1() {
 }
 
 #[test]
-fn the_deletions_of_the_newest_revision_are_kept_es3() {
+fn the_deletions_of_the_newest_revision_are_kept() {
     let mut state = sample(3);
     let key = "key/00001".parse().unwrap();
     let command = Command::Delete { key, precondition: Precondition::None };
@@ -58,7 +58,7 @@ fn the_deletions_of_the_newest_revision_are_kept_es3() {
 }
 
 #[test]
-fn a_changed_or_truncated_file_is_refused_es2() {
+fn a_changed_or_truncated_file_is_refused() {
     let bytes = export(&sample(20));
     for at in (0..bytes.len()).step_by(509) {
         let mut changed = bytes.clone();
@@ -74,7 +74,7 @@ fn a_changed_or_truncated_file_is_refused_es2() {
 }
 
 #[test]
-fn no_changed_byte_of_a_database_causes_a_panic_or_a_cycle_es2() {
+fn no_changed_byte_of_a_database_causes_a_panic_or_a_cycle() {
     let bytes = seed(9);
     for (at, byte) in (0..bytes.len()).flat_map(|at| [(at, 0), (at, 9), (at, 255)]) {
         let mut changed = bytes.clone();

@@ -6,9 +6,9 @@
 //! can reach the node.
 //!
 //! # Invariants
-//! - FL1 A fault is active until its deadline, and never longer.
-//! - FL2 At most one fault of each kind is active. A new one replaces the old one.
-//! - FL3 Without an active fault, no message is delayed or lost, and no sync takes longer.
+//! - A fault is active until its deadline, and never longer.
+//! - At most one fault of each kind is active. A new one replaces the old one.
+//! - Without an active fault, no message is delayed or lost, and no sync takes longer.
 
 pub mod disk;
 
@@ -89,11 +89,8 @@ impl Direction {
 /// Another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Its name.
     pub name: NodeName,
-    /// Its raft id.
     pub node: RaftId,
-    /// Its URL.
     pub url: NodeUrl,
 }
 
@@ -151,7 +148,6 @@ pub enum Effect {
 }
 
 impl Effect {
-    /// Its kind.
     pub const fn kind(&self) -> FaultKind {
         match self {
             Self::Disconnect(_) => FaultKind::Disconnect,
@@ -236,7 +232,7 @@ impl Faults {
         Self(Arc::new(FaultTable { clock, random, by_kind: Mutex::default(), next_number }))
     }
 
-    /// Starts a fault and replaces an active one of the same kind (FL2). Returns its number, for
+    /// Starts a fault and replaces an active one of the same kind. Returns its number, for
     /// [`Faults::time_remaining`].
     pub fn inject(&self, effect: Effect, duration: Duration) -> u64 {
         let deadline = self.0.clock.monotonic().saturating_add(duration);
@@ -362,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_delayed_without_a_fault_fl3() {
+    fn nothing_is_delayed_without_a_fault() {
         let (_, faults) = setup();
         assert_eq!(faults.active(), []);
         assert_eq!(faults.decide_delivery(MessageDirection::In, PeerRef::Unknown), NOW);
@@ -373,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_expires_at_its_deadline_fl1() {
+    fn a_fault_expires_at_its_deadline() {
         let (clock, faults) = setup();
         faults.inject(Effect::Disconnect(all_peers()), SECOND * 10);
         clock.advance(SECOND * 9);
@@ -390,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_replaces_only_one_of_the_same_kind_fl2() {
+    fn a_fault_replaces_only_one_of_the_same_kind() {
         let (clock, faults) = setup();
         let former = faults.inject(Effect::Disconnect(all_peers()), SECOND * 60);
         let slow = faults.inject(Effect::SlowDisk(SECOND), SECOND * 60);

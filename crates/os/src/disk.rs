@@ -65,7 +65,6 @@ pub trait Disk: Send + Sync + 'static {
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     /// Free space and size of the file system of a directory.
     fn space(&self, dir: &Path) -> io::Result<Space>;
-    /// Metadata of a file.
     fn metadata(&self, path: &Path) -> io::Result<FileMetadata>;
     /// Locks a file for this process until the guard is dropped, and creates it if necessary.
     /// Returns `WouldBlock` if another process holds the lock.

@@ -2,10 +2,10 @@
 //!
 //! A panic in the code of one request corrupts nothing else: its future is dropped, as if the
 //! client had disconnected. Any other panic may leave shared data half changed. The panic hook of a
-//! node (`telemetry::diagnostics`) calls [`may_unwind`]. See `docs/adr/0028-panics.md`.
+//! node (`telemetry::logging`) calls [`may_unwind`]. See `docs/adr/0028-panics.md`.
 //!
 //! # Invariants
-//! - PA1 A panic may unwind only inside [`PanicPolicy::Unwind`], and only if the thread holds no
+//! - A panic may unwind only inside [`PanicPolicy::Unwind`], and only if the thread holds no
 //!   lock.
 
 use std::cell::Cell;
@@ -20,7 +20,7 @@ thread_local! {
     static LOCKS: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Whether a panic on this thread may unwind now (PA1).
+/// Whether a panic on this thread may unwind now.
 pub fn may_unwind() -> bool {
     POLICY.get() == PanicPolicy::Unwind && LOCKS.get() == 0
 }
@@ -94,7 +94,7 @@ mod tests {
     use crate::lock;
 
     #[test]
-    fn a_panic_may_unwind_only_in_a_request_that_holds_no_lock_pa1() {
+    fn a_panic_may_unwind_only_in_a_request_that_holds_no_lock() {
         assert!(!may_unwind());
         PanicPolicy::Unwind.call(|| {
             assert!(may_unwind());

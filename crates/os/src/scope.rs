@@ -5,9 +5,9 @@
 //! kills all of them, as in a real process.
 //!
 //! # Invariants
-//! - OS1 After [`SimulatedProcess::kill`], no code of the scope's tasks runs, except destructors.
-//! - OS2 While a scope is paused, none of its tasks is polled, and no wake-up is lost.
-//! - OS3 Random numbers in a scope depend only on its seed and on the order of the calls.
+//! - After [`SimulatedProcess::kill`], no code of the scope's tasks runs, except destructors.
+//! - While a scope is paused, none of its tasks is polled, and no wake-up is lost.
+//! - Random numbers in a scope depend only on its seed and on the order of the calls.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -138,7 +138,7 @@ impl SimulatedProcess {
     }
 }
 
-/// A random number generator. Inside a simulated process it depends on the seed (OS3).
+/// A random number generator. Inside a simulated process it depends on the seed.
 pub fn random() -> TaskRandom {
     match SimulatedProcess::current() {
         Some(scope) => SmallRng::seed_from_u64(scope.0.random.next_u64()),
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn kill_stops_all_tasks_of_a_scope_os1() {
+    async fn kill_stops_all_tasks_of_a_scope() {
         let (one, other) = (SimulatedProcess::new(1), SimulatedProcess::new(2));
         let (counted, others) = (count(&one), count(&other));
         seconds(3).await;
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_paused_scope_runs_nothing_and_loses_no_wakeup_os2() {
+    async fn a_paused_scope_runs_nothing_and_loses_no_wakeup() {
         let scope = SimulatedProcess::new(1);
         let counted = count(&scope);
         seconds(2).await;

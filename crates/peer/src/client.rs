@@ -5,7 +5,7 @@
 //! thread calls: otherwise a heartbeat could wait for a thread that serves clients.
 //!
 //! # Invariants
-//! - PC1 A connection is used again only after the whole response to its last message was read. So
+//! - A connection is used again only after the whole response to its last message was read. So
 //!   a late response never counts for another message.
 
 use std::io;
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn late_response_never_counts_for_the_next_message_pc1() {
+    async fn late_response_never_counts_for_the_next_message() {
         let pair = Pair::new().await;
         let mut slow = tokio::select! {
             response = pair.call(Rpc::Append) => panic!("nobody has answered: {response:?}"),

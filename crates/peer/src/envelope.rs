@@ -19,9 +19,7 @@ const ENVELOPE_BYTES: usize = 4 + 16 + 8 + 8;
 /// The address of a node: its cluster and its raft id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeIdentity {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The node.
     pub node: RaftId,
 }
 

@@ -23,7 +23,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A request to another node.
 #[derive(Debug, Clone)]
 pub struct HttpRequest {
-    /// The method.
     pub method: Method,
     /// Starts with a slash.
     pub path_and_query: String,

@@ -1,9 +1,9 @@
 //! Resolves the host names of other nodes, and keeps the last good addresses.
 //!
 //! # Invariants
-//! - RE1 Once a name has been resolved, a DNS that fails or hangs delays a connection by at most
+//! - Once a name has been resolved, a DNS that fails or hangs delays a connection by at most
 //!   `FRESH_WAIT`. So an election needs no DNS.
-//! - RE2 A name has at most one lookup at a time: each one occupies a thread.
+//! - A name has at most one lookup at a time: each one occupies a thread.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_member_that_was_never_called_is_found_while_dns_fails_or_hangs_re1_re2() {
+    async fn a_member_that_was_never_called_is_found_while_dns_fails_or_hangs() {
         let (resolver, dns) = start(Duration::from_millis(1));
         resolver.refresh(&["http://node2:5000".parse().unwrap()]);
         tokio::time::sleep(Duration::from_secs(1)).await;

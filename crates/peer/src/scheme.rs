@@ -39,7 +39,7 @@ impl SchemeSelector {
     }
 
     /// Changes with the keys. New keys need new connections: other nodes will no longer accept the
-    /// old ones (SC2).
+    /// old ones.
     pub(super) fn keys_version(&self) -> u64 {
         self.keyring.as_ref().map_or(0, |keyring| keyring.current_tls().keys_version())
     }

@@ -81,7 +81,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PendingHandshake<S> {
             if is_node { io::Error::other(error.to_string()) } else { error }
         })?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        // SC4.
         let identity = if is_node {
             let key = chain.first().and_then(|certificate| tls.find_signer(certificate));
             let unknown = || io::Error::other("the certificate of a node has no known key");

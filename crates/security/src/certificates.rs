@@ -21,7 +21,7 @@ use rustls::pki_types::CertificateDer;
 use super::token::TokenText;
 
 /// The name in all certificates between nodes. Nodes have many addresses, and some change, so a
-/// node does not verify the address that it has dialled (SC1).
+/// node does not verify the address that it has dialled.
 pub(super) const NODE_NAME: &str = "node.bitacora.internal";
 const DAY: Duration = Duration::from_hours(24);
 /// How long a certificate for clients is valid, from the day before it is issued.

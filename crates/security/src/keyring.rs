@@ -29,7 +29,6 @@ pub struct KeyFiles {
     pub secret: PathBuf,
     /// `tls_cert` and `tls_key`.
     pub custom_certificate: Option<(PathBuf, PathBuf)>,
-    /// `client_ca`.
     pub client_ca: Option<PathBuf>,
 }
 

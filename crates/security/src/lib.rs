@@ -4,12 +4,12 @@
 //! there is nothing to copy besides this file, and nothing expires unnoticed.
 //!
 //! # Invariants
-//! - SC1 A certificate proves only that the other side knows a key of the cluster. It does not
+//! - A certificate proves only that the other side knows a key of the cluster. It does not
 //!   prove which node that is.
-//! - SC2 When a key is no longer trusted, connections that were opened with it carry no further
+//! - When a key is no longer trusted, connections that were opened with it carry no further
 //!   message (`api/server/listener.rs`).
-//! - SC3 No secret and no token is ever logged.
-//! - SC4 A certificate from `client_ca` never authenticates a node.
+//! - No secret and no token is ever logged.
+//! - A certificate from `client_ca` never authenticates a node.
 
 pub mod accept;
 pub mod certificates;

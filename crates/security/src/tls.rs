@@ -144,7 +144,6 @@ impl Tls {
         self.keys_version
     }
 
-    /// The secret.
     pub fn secret(&self) -> &Secret {
         &self.secret
     }
@@ -230,7 +229,7 @@ impl Tls {
         self.verifiers.iter().find(|(_, verifier)| is_signer(verifier)).map(|(id, _)| *id)
     }
 
-    /// Whether this node trusts a key now (SC2).
+    /// Whether this node trusts a key now.
     pub fn trusts(&self, key: KeyId) -> bool {
         self.secret.keys().iter().map(CertificateAuthority::id).any(|id| id == key)
     }

@@ -100,7 +100,7 @@ impl TokenText {
     }
 }
 
-/// Shows only which token it is (SC3).
+/// Shows only which token it is.
 impl fmt::Debug for TokenText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "TokenText({:016x})", self.id())

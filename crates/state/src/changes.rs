@@ -47,7 +47,6 @@ pub struct KeyChange {
     pub index: Index,
     /// The leader's wall clock in milliseconds since 1970. For display only.
     pub wall_unix_ms: u64,
-    /// The key.
     pub key: Key,
     /// The key before the entry; `None` if it did not exist.
     pub before: Option<KeyEntry>,

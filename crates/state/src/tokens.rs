@@ -25,7 +25,6 @@ pub const TOKENS_MAX: usize = 10_000;
 /// A token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Token {
-    /// Its name.
     pub name: TokenName,
     /// The SHA-256 hash of its text, which only the client knows.
     pub hash: [u8; 32],

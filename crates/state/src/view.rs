@@ -34,7 +34,6 @@ impl StateView {
         }
     }
 
-    /// A lease.
     pub fn lease(&self, id: LeaseId) -> Option<Lease> {
         self.leases.by_id.get(&id).copied()
     }

@@ -4,12 +4,12 @@
 //! and calls [`Tasks::shutdown`] at the end.
 //!
 //! # Invariants
-//! - TK1 If a task fails or panics, this is logged once, with the name of the task. The same is
+//! - If a task fails or panics, this is logged once, with the name of the task. The same is
 //!   true for blocking closures. In a running node, only the tasks of
 //!   [`Tasks::with_panics_isolated`] survive a panic (`os::panic`).
-//! - TK2 With [`OnError::StopNode`], the first failure reaches [`Tasks::wait_for_failure`] and
+//! - With [`OnError::StopNode`], the first failure reaches [`Tasks::wait_for_failure`] and
 //!   stays there.
-//! - TK3 After [`Tasks::shutdown`] no spawned future runs: it has ended or was aborted. A blocking
+//! - After [`Tasks::shutdown`] no spawned future runs: it has ended or was aborted. A blocking
 //!   closure cannot be aborted. [`Tasks::shutdown`] waits for it until the deadline and then leaves
 //!   it running.
 
@@ -129,7 +129,7 @@ impl Tasks {
         self.start(name, on_error, future, |run| worker.spawn(run));
     }
 
-    /// Counts a task as running, and reports its failure (TK1, TK2).
+    /// Counts a task as running, and reports its failure.
     fn start<F, E>(
         &self,
         name: &'static str,
@@ -199,7 +199,7 @@ impl Tasks {
         async move { receiver.await.unwrap_or_else(lost) }
     }
 
-    /// Waits for the first failure of a task that the node needs (TK2).
+    /// Waits for the first failure of a task that the node needs.
     pub fn wait_for_failure(&self) -> impl Future<Output = TaskFailure> + Send + 'static {
         let (tasks, mut failed) = (self.clone(), self.shared.failed.subscribe());
         async move {
@@ -213,7 +213,7 @@ impl Tasks {
         }
     }
 
-    /// Signals all tasks to stop, waits until the deadline, and aborts the rest (TK3). Returns the
+    /// Signals all tasks to stop, waits until the deadline, and aborts the rest. Returns the
     /// names of the tasks that did not end by themselves.
     pub async fn shutdown(&self, timeout: Duration) -> Vec<&'static str> {
         self.shared.stop.token().cancel();
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_task_that_does_not_end_in_time_is_aborted_and_named_tk3() {
+    async fn a_task_that_does_not_end_in_time_is_aborted_and_named() {
         let tasks = Tasks::new();
         let (alive, dropped) = oneshot::channel::<()>();
         tasks.spawn("deaf", OnError::Log, async move {
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_first_failure_under_stop_node_is_reported_with_its_name_tk2() {
+    async fn the_first_failure_under_stop_node_is_reported_with_its_name() {
         let tasks = Tasks::new();
         tasks.spawn("harmless", OnError::Log, async { Err("not so bad") });
         let early = tasks.wait_for_failure();
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_panic_is_a_failure_with_its_text_tk1() {
+    async fn a_panic_is_a_failure_with_its_text() {
         let tasks = Tasks::new();
         tasks.spawn("vital", OnError::StopNode, async {
             "not a number, by design".parse::<u8>().expect("by design");
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_task_on_another_thread_is_counted_and_ended_like_any_other_tk3() {
+    async fn a_task_on_another_thread_is_counted_and_ended_like_any_other() {
         let tasks = Tasks::new();
         let worker = Worker::start("test-worker".to_owned()).unwrap();
         let (alive, dropped) = oneshot::channel::<()>();

@@ -25,7 +25,6 @@ pub struct TraceContext {
 /// A link from an observation to its trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Exemplar {
-    /// The trace.
     pub trace: TraceId,
     /// Time of the observation since 1970.
     pub unix: Duration,

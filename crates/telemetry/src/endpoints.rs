@@ -12,7 +12,6 @@ use super::recorder::{Counter, Recorder, Series};
 /// How the requests of an endpoint are counted and traced. `api` has the table of all endpoints.
 #[derive(Debug, Clone, Copy)]
 pub struct EndpointInfo {
-    /// The method.
     pub method: &'static str,
     /// The path, with parameters like `{key}`.
     pub route: &'static str,
@@ -34,7 +33,6 @@ pub struct Endpoints {
 
 /// The metrics of one endpoint.
 pub struct EndpointMetrics {
-    /// The endpoint.
     pub endpoint: EndpointInfo,
     /// By status code, and by whether the request is internal. Only that for 200 exists at first.
     codes: Mutex<BTreeMap<(u16, bool), Counter>>,

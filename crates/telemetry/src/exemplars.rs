@@ -2,7 +2,7 @@
 //! `metrics-exporter-prometheus` has none, so they are kept here and `text` adds them.
 //!
 //! # Invariants
-//! - ME2 An exemplar belongs to the bucket that counts its value.
+//! - An exemplar belongs to the bucket that counts its value.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -46,7 +46,7 @@ pub(super) fn render(recorder: &Recorder, format: Format, hidden: &[String]) -> 
     out
 }
 
-/// Writes a line like `# TYPE name counter`. Only the names of counters end in `_total` (M1).
+/// Writes a line like `# TYPE name counter`. Only the names of counters end in `_total`.
 fn write_comment(out: &mut String, line: &str, format: Format) -> fmt::Result {
     let mut words = line.splitn(4, ' ').skip(1);
     let [keyword, name, text] = [(); 3].map(|()| words.next().unwrap_or_default());
@@ -120,7 +120,7 @@ b_count 4
 "#;
 
     #[test]
-    fn both_formats_escape_labels_and_show_values_and_exemplars_in_their_buckets_me2() {
+    fn both_formats_escape_labels_and_show_values_and_exemplars_in_their_buckets() {
         let kind = MetricKind::Histogram(Buckets::Long);
         let times = MetricSpec { name: "b", kind, labels: &[], help: "Times." };
         let (kind, help) = (MetricKind::Counter, "All \"of\" them.");

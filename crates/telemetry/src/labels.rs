@@ -1,4 +1,4 @@
-//! The possible values of all labels (M3), except the routes of the HTTP server (`endpoints`).
+//! The possible values of all labels, except the routes of the HTTP server (`endpoints`).
 
 /// A label with a fixed set of values.
 pub trait Label: Copy + Send + Sync + 'static {

@@ -4,12 +4,12 @@
 //! one process. An exception is the log subscriber, one per process.
 
 mod context;
-pub mod diagnostics;
 pub mod endpoints;
 mod exemplars;
 mod exposition;
 mod handles;
 mod labels;
+pub mod logging;
 pub mod metrics;
 mod peers;
 mod recorder;

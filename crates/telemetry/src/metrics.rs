@@ -2,13 +2,13 @@
 //! handles from it, and `docs/metrics.md`.
 //!
 //! # Invariants
-//! - M1 Every name begins with `bitacora_`, or with `process_` for the standard metrics of a
+//! - Every name begins with `bitacora_`, or with `process_` for the standard metrics of a
 //!   process. Names of counters end in `_total`, other names never do. The unit comes last.
 //! - Histograms have fixed buckets; there are no summaries. Every threshold of an alert is the
 //!   bound of a bucket.
-//! - M3 Label values are closed enums (`labels`), never keys, ids or error texts. The exceptions
+//! - Label values are closed enums (`labels`), never keys, ids or error texts. The exceptions
 //!   are `peer`, whose values are the members, `tenant`, and the labels of the two `_info` metrics.
-//! - M4 All series whose labels have a fixed set of values exist from the start, with the value 0.
+//! - All series whose labels have a fixed set of values exist from the start, with the value 0.
 
 use std::fmt::Write as _;
 

@@ -1,7 +1,7 @@
 //! The leader's metrics about its followers.
 //!
 //! # Invariants
-//! - M5 The series of a peer are visible only while this node is the leader and the peer is a
+//! - The series of a peer are visible only while this node is the leader and the peer is a
 //!   member. Otherwise a former leader would keep reporting old values. Hidden counters keep their
 //!   values, because a counter must never decrease.
 

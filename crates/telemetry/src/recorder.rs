@@ -4,7 +4,7 @@
 //! A recorder is a value, never the global one of the process.
 //!
 //! # Invariants
-//! - ME1 Nothing is lost when several threads record in the same series.
+//! - Nothing is lost when several threads record in the same series.
 
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
@@ -78,7 +78,6 @@ impl Buckets {
 pub struct MetricSpec {
     /// Its full name.
     pub name: &'static str,
-    /// Its kind.
     pub kind: MetricKind,
     /// Names of its labels.
     pub labels: &'static [&'static str],

@@ -2,7 +2,7 @@
 //! count since the start of the process.
 //!
 //! # Invariants
-//! - MV1 Memory is bounded: at most `SAMPLES_MAX` samples of each kind.
+//! - Memory is bounded: at most `SAMPLES_MAX` samples of each kind.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -22,7 +22,6 @@ pub struct DurationWindow(Mutex<VecDeque<(Duration, Duration)>>);
 /// Statistics of the last durations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DurationStats {
-    /// The median.
     pub median: Duration,
     /// The 95th percentile.
     pub p95: Duration,
@@ -85,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_recent_counts_and_memory_is_bounded_mv1() {
+    fn only_what_is_recent_counts_and_memory_is_bounded() {
         let recent = DurationWindow::default();
         assert_eq!(recent.stats_since(ms(0)), None);
         for (at, elapsed) in [(10, 900), (100, 1), (110, 7), (120, 3)] {

@@ -196,7 +196,6 @@ impl KeyEntry {
         &self.0
     }
 
-    /// The metadata.
     pub fn metadata(&self) -> KeyMetadata {
         let Header { create_index, modify_index, version: low, lease, .. } = self.0.header();
         let mut version = [0; 8];

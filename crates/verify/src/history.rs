@@ -68,12 +68,7 @@ pub enum Action {
     /// Changes keys.
     Change(Change),
     /// Reads a key.
-    Get {
-        /// The key.
-        key: String,
-        /// The consistency.
-        consistency: Consistency,
-    },
+    Get { key: String, consistency: Consistency },
 }
 
 /// The consistency of a read.
@@ -92,7 +87,6 @@ pub enum Consistency {
 pub enum Change {
     /// Sets a key.
     Put {
-        /// The key.
         key: String,
         /// The value. No other write of the history has the same value.
         value: String,
@@ -102,7 +96,6 @@ pub enum Change {
     },
     /// Removes a key. The key need not exist.
     Delete {
-        /// The key.
         key: String,
         /// What must hold for the change to happen.
         #[serde(default, skip_serializing_if = "Condition::is_none")]
@@ -204,7 +197,6 @@ pub enum Outcome {
 /// A key that exists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionedValue {
-    /// Its value.
     pub value: String,
     /// The index of its last change.
     pub modify_index: u64,
@@ -213,16 +205,13 @@ pub struct VersionedValue {
 /// The log that a node shows, in the order in which its entries arrived.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeLog {
-    /// The node.
     pub node: String,
-    /// The entries.
     pub entries: Vec<Entry>,
 }
 
 /// One entry of a log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Its index.
     pub index: u64,
     /// The term of the leader that added it.
     pub term: u64,
@@ -234,7 +223,6 @@ pub struct Entry {
 /// All keys of the run on one node, at one index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scan {
-    /// The node.
     pub node: String,
     /// The applied index of the state that was read.
     pub index: u64,
@@ -245,9 +233,7 @@ pub struct Scan {
 /// A key in a scan.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScannedKey {
-    /// The key.
     pub key: String,
-    /// Its value.
     pub value: String,
     /// The index of its last change.
     pub modify_index: u64,

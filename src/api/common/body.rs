@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::budget::request_budget;
 use super::error::ApiError;
-use super::names::FORWARDED_BY;
+use super::headers::FORWARDED_BY;
 use crate::api::App;
 use crate::store::{ErrorCode, WriteOutcome};
 

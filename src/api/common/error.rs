@@ -11,7 +11,7 @@ use bitacora_telemetry::Span;
 use bitacora_types::{NodeName, ValidationError, WriteId, whole_ms};
 
 use super::fields::to_json;
-use super::names::WRITES_PREFIX;
+use super::paths::WRITES_PREFIX;
 use crate::store::{DiskSpace, ErrorCode, StoreError, UNKNOWN_OUTCOME_ADVICE, WriteOutcome};
 
 /// An explanation may quote the request, and is also logged. It is shortened to about this length.
@@ -31,7 +31,6 @@ struct Inner {
     headers: HeaderMap,
 }
 
-/// The HTTP status of an error code.
 pub(crate) fn http_status(code: ErrorCode) -> StatusCode {
     StatusCode::from_u16(code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
@@ -156,7 +155,7 @@ impl ApiError {
     /// The response headers, without the content type.
     pub(crate) fn headers(&self) -> HeaderMap {
         let mut headers = self.0.headers.clone();
-        headers.insert(super::names::ERROR_CODE, HeaderValue::from_static(self.0.code.as_str()));
+        headers.insert(super::headers::ERROR_CODE, HeaderValue::from_static(self.0.code.as_str()));
         if let Some(after) = self.0.retry_after {
             // The header has whole seconds; `retry_after_ms` is exact.
             headers.insert(header::RETRY_AFTER, after.as_secs().max(1).into());
@@ -164,7 +163,6 @@ impl ApiError {
         headers
     }
 
-    /// The error code.
     pub(crate) fn code(&self) -> ErrorCode {
         self.0.code
     }

@@ -44,8 +44,8 @@ pub(crate) trait Feed: Send + 'static {
     /// The content type of the stream.
     fn content_type(&self) -> HeaderValue;
 
-    /// Subscriptions with the same key produce the same output from the same index. `None` if the output
-    /// cannot currently be shared.
+    /// Subscriptions with the same key produce the same output from the same index. `None` if the
+    /// output cannot currently be shared.
     fn cache_key(&self, id: SubscriptionId) -> Option<&str>;
 
     /// Adapts the cached chunk of a subscription with another id.
@@ -188,7 +188,8 @@ struct FeedStream<F> {
     last_bookmark: Option<Instant>,
     /// The interval of reads, if the last one went up to the newest entry.
     pause: Duration,
-    /// When the age of the data is checked next. A timer for each event would cost more than the event.
+    /// When the age of the data is checked next. A timer for each event would cost more than the
+    /// event.
     next_check: Pin<Box<Sleep>>,
 }
 

@@ -20,10 +20,11 @@ use tokio::time::Instant;
 
 use super::budget::request_budget;
 use super::error::{ApiError, SendError};
-use super::names::{
+use super::headers::{
     ADDRESSEE, ERROR_CODE, FORWARDED_BY, FORWARDED_CLASS, FORWARDED_FOR, GRPC_DETAILS,
-    GRPC_MESSAGE, GRPC_STATUS, LOCKS_PREFIX, TRACEPARENT,
+    GRPC_MESSAGE, GRPC_STATUS, TRACEPARENT,
 };
+use super::paths::LOCKS_PREFIX;
 use super::request_trace::trace_context;
 use super::route::{self, Retry, Routing};
 use crate::api::App;
@@ -55,7 +56,6 @@ pub(crate) struct Request<'a> {
     pub trace: Option<TraceContext>,
     /// The deadline of the client.
     pub deadline: Instant,
-    /// `forward=`.
     pub may_forward: bool,
     /// Whether the leader may get this request twice without harm, although it is no read.
     pub is_idempotent: bool,

@@ -9,7 +9,7 @@ use bitacora_types::{WriteId, parse_duration};
 use percent_encoding::percent_decode_str;
 
 use super::error::ApiError;
-use super::names::{GRPC_CONTENT_TYPE, IDEMPOTENCY_KEY_HEADER};
+use super::headers::{GRPC_CONTENT_TYPE, IDEMPOTENCY_KEY_HEADER};
 use crate::store::ErrorCode;
 
 /// Maximum `timeout=`.
@@ -22,7 +22,6 @@ const PARAMS_MAX: usize = 32;
 /// it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Param {
-    /// Its name.
     pub name: &'static str,
     /// Its allowed values.
     pub kind: ParamKind,
@@ -108,7 +107,6 @@ impl Params {
         text.transpose().map_err(|_| bad_parameter(name, "must be UTF-8"))
     }
 
-    /// `timeout=`.
     pub(crate) fn timeout(&mut self, default: Duration) -> Result<Duration, ApiError> {
         let Some(text) = self.text("timeout")? else { return Ok(default) };
         let timeout = parse_duration(&text).map_err(|error| bad_parameter("timeout", error))?;

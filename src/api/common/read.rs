@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use super::auth::access::Access;
 use super::error::ApiError;
 use super::forward::{self, Served};
-use super::names::INDEX;
+use super::headers::INDEX;
 use crate::api::App;
 use crate::store::{Consistency, ReadOutput, Store, StoreError};
 

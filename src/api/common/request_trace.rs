@@ -15,7 +15,7 @@ use bitacora_telemetry::traces::{TraceId, request_span};
 use bitacora_telemetry::{Span, TraceContext, Traces};
 use bitacora_types::whole_ms;
 
-use super::names::{ERROR_CODE, FORWARDED_BY, TRACEPARENT};
+use super::headers::{ERROR_CODE, FORWARDED_BY, TRACEPARENT};
 
 const TRACE_ID: HeaderName = HeaderName::from_static("trace-id");
 

@@ -1,7 +1,7 @@
 //! Streams a view of the state to a client: a backup, or a snapshot for etcd.
 //!
 //! A separate thread encodes the view, one or two chunks ahead of the client. If the client reads
-//! nothing, `serve` closes the connection (SV4), which ends the thread too. If the client reads too
+//! nothing, `serve` closes the connection, which ends the thread too. If the client reads too
 //! slowly, the transfer is aborted (`send_timeout`), so that the client does not block others. It
 //! is also aborted if the values that only it keeps in memory exceed the budget of its request.
 

@@ -1,198 +1,73 @@
-//! The Maintenance and Auth services, and `GET /version` and `GET /health`.
+//! The Cluster service, and `MoveLeader`.
 
-use axum::extract::{Request, State};
-use axum::http::StatusCode;
-use axum::http::request::Parts;
-use axum::response::{IntoResponse, Response};
-use bitacora_security::token::TokenText;
-use bitacora_state::command::txn::KeyRange;
-use bitacora_types::Index;
-use schemars::JsonSchema;
-use serde::Serialize;
-use tokio::time::Instant;
+use bitacora_types::RaftId;
 
-use super::budget;
-use super::call::{Call, header};
-use super::encoding::Encoding;
-use super::errors::{AUTH_NOT_ENABLED, BAD_PASSWORD, NO_LEADER, UNKNOWN_OPTION, UNKNOWN_SERVICE};
-use super::method::Method;
-use super::proto::alarm_member::AlarmType;
-use super::proto::alarm_request::AlarmAction;
-use super::proto::health_check_response::ServingStatus;
+use super::call::Call;
+use super::errors::{BAD_TRANSFEREE, MEMBER_NOT_FOUND, NOT_LEADER};
 use super::proto::{
-    AlarmMember, AlarmRequest, AlarmResponse, AuthStatusResponse, AuthenticateRequest,
-    AuthenticateResponse, Empty, HashKvRequest, HashKvResponse, HeaderResponse, HealthCheckRequest,
-    HealthCheckResponse, StatusResponse,
+    HeaderResponse, Member, MemberListRequest, MemberListResponse, MemberRemoveRequest,
+    MoveLeaderRequest, ResponseHeader,
 };
 use super::reply::Reply;
 use super::status::Status;
-use super::translate::range::{self, to_i64};
-use crate::api::App;
-use crate::api::common::auth::access::{Permission, unauthenticated_error};
-use crate::api::common::auth::bearer;
-use crate::api::common::error::ApiError;
-use crate::api::common::{body, read, readiness};
-use crate::store::{Consistency, ErrorCode, SpaceLevel, Store, StoreError};
+use crate::api::common::forward::Served;
+use crate::api::common::membership::{self, ChangeMode};
+use crate::store::{MembershipChange, Role};
 
-/// The etcd release whose API this is. Clients choose features by it: Kubernetes trusts the
-/// progress of watches from 3.5.13 on.
-const VERSION: &str = "3.5.30";
-const CLUSTER_VERSION: &str = "3.5.0";
-/// Maximum body of a request that needs no token.
-const AUTHENTICATE_MAX_BYTES: u64 = 4 << 10;
-
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct EtcdVersion {
-    etcdserver: &'static str,
-    etcdcluster: &'static str,
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct EtcdHealth<'a> {
-    health: &'static str,
-    reason: &'a str,
-}
-
-pub(super) async fn status(call: Call, _: Empty) -> Result<Reply<StatusResponse>, Status> {
-    let store = &call.app.store;
-    let status = store.status();
-    let leader = store.current_leader(&status).map_or(0, |leader| leader.node.get());
-    let me = store.identity().node;
-    let size = to_i64(store.state_bytes());
-    Ok(Reply::new(StatusResponse {
-        header: Some(call.header()),
-        version: VERSION.to_owned(),
-        db_size: size,
-        leader,
-        raft_index: status.committed.map_or(0, Index::get),
-        raft_term: status.term.get(),
-        raft_applied_index: status.applied.map_or(0, Index::get),
-        errors: if leader == 0 { vec![NO_LEADER.to_string()] } else { Vec::new() },
-        db_size_in_use: size,
-        is_learner: status.member(me).is_some_and(|member| !member.is_voter),
-    }))
-}
-
-/// A node has the alarm `NOSPACE` while it refuses writes for lack of space. The alarm is raised
-/// and cleared automatically.
-pub(super) async fn alarm(
+pub(super) async fn list(
     call: Call,
-    request: AlarmRequest,
-) -> Result<Reply<AlarmResponse>, Status> {
-    let action = AlarmAction::try_from(request.action).map_err(|_| UNKNOWN_OPTION)?;
-    let store = &call.app.store;
-    if action == AlarmAction::Activate {
-        let detail =
-            "alarms are raised and cleared automatically; `bitacora doctor` reports what is wrong";
-        return Err(ApiError::new(ErrorCode::RouteNotFound, detail).into());
+    request: MemberListRequest,
+) -> Result<Reply<MemberListResponse>, Status> {
+    if request.linearizable {
+        call.read_barrier().await?;
     }
-    let is_wanted = action == AlarmAction::Get && request.alarm() != AlarmType::Corrupt;
-    let alarm =
-        AlarmMember { member_id: store.identity().node.get(), alarm: AlarmType::Nospace.into() };
-    let alarms = Some(alarm).filter(|_| is_wanted && is_full(store));
-    let header = Some(call.header());
-    Ok(Reply::new(AlarmResponse { header, alarms: alarms.into_iter().collect() }))
+    Ok(Reply::new(member_list(&call)))
 }
 
-fn is_full(store: &Store) -> bool {
-    store.is_state_full() || store.disk_space().level != SpaceLevel::Enough
-}
-
-/// gRPC's health check, for the probes of Kubernetes and for load balancers.
-pub(super) async fn check_health(
+/// Like `bitacora cluster remove`: refuses a change that would stop writes.
+pub(super) async fn remove(
     call: Call,
-    request: HealthCheckRequest,
-) -> Result<Reply<HealthCheckResponse>, Status> {
-    if !request.service.is_empty() {
-        return Err(UNKNOWN_SERVICE.into());
-    }
-    let is_ready =
-        !call.app.tasks.stop_token().is_requested() && call.app.store.readiness().is_ok();
-    let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
-    Ok(Reply::new(HealthCheckResponse { status: status.into() }))
+    request: MemberRemoveRequest,
+) -> Result<Reply<MemberListResponse>, Status> {
+    call.read_barrier().await?;
+    let status = call.app.store.status();
+    let name = status.member(RaftId::new(request.id)).ok_or(MEMBER_NOT_FOUND)?.name.clone();
+    let (change, request) = (MembershipChange::Remove { name }, call.to_forward(false));
+    let mode = ChangeMode::default();
+    Ok(match membership::change(&call.app, (&request, &call.access), &change, mode).await? {
+        Served::Local(_) => Reply::new(member_list(&call)),
+        Served::Forwarded(response) => Reply::Encoded(response),
+    })
 }
 
-/// Does nothing: there is no database file.
-pub(super) async fn defragment(_: Call, _: Empty) -> Result<Reply<HeaderResponse>, Status> {
+/// As in etcd, only the leader serves this call.
+pub(super) async fn move_leader(
+    call: Call,
+    request: MoveLeaderRequest,
+) -> Result<Reply<HeaderResponse>, Status> {
+    let (status, target) = (call.app.store.status(), RaftId::new(request.target_id));
+    if status.role != Role::Leader {
+        return Err(NOT_LEADER.into());
+    }
+    status.member(target).filter(|member| member.is_voter).ok_or(BAD_TRANSFEREE)?;
+    if target != call.app.store.identity().node {
+        membership::transfer_leadership(&call.app, Some(target), call.deadline).await?;
+    }
     Ok(Reply::new(HeaderResponse::default()))
 }
 
-/// Nodes have the same hash at the same revision. The response to `Hash` is a part of this one.
-/// It needs the right to read all keys: a client could guess a value from the hashes around it.
-pub(super) async fn hash_kv(
-    call: Call,
-    request: HashKvRequest,
-) -> Result<Reply<HashKvResponse>, Status> {
-    let hash = move |store: &Store| {
-        let (view, all) = (store.state_view(Consistency::Stale).value, KeyRange::all());
-        let revision = budget::revision(&view);
-        let at = range::revision_index(request.revision).unwrap_or(revision);
-        let at = budget::check_revision(&view, at)?;
-        let digests = view.range_at(at, &all).map_err(StoreError::from)?.map(|(_, it)| it.digest());
-        Ok::<_, Status>((digests.fold(0, u128::wrapping_add), revision, at))
-    };
-    let (hash, revision, at) =
-        read::run_blocking(&call.app, &call.budget, call.deadline, hash).await??;
-    call.access.revalidate(&call.app)?;
-    let compacted = call.app.store.compacted_index();
-    Ok(Reply::new(HashKvResponse {
-        header: Some(header(&call.app, revision)),
-        hash: u32::try_from(hash & u128::from(u32::MAX)).unwrap_or_default(),
-        compact_revision: compacted.map_or(-1, |at| to_i64(at.get())),
-        hash_revision: to_i64(at.get()),
-    }))
-}
-
-/// Whether clients need a token. Tokens have no revision of their own.
-pub(super) async fn auth_status(call: Call, _: Empty) -> Result<Reply<AuthStatusResponse>, Status> {
-    let header = Some(call.header());
-    let enabled = call.app.auth.requires_auth();
-    Ok(Reply::new(AuthStatusResponse { header, enabled, auth_revision: 1 }))
-}
-
-/// `GET /version`.
-pub(crate) async fn version() -> Response {
-    axum::Json(EtcdVersion { etcdserver: VERSION, etcdcluster: CLUSTER_VERSION }).into_response()
-}
-
-/// `GET /health`. With `serializable=true`, the node needs no leader. With `exclude=NOSPACE`, it
-/// may be full. Like etcd, this ignores other parameters.
-pub(crate) async fn health(State(app): State<App>, head: Parts) -> Response {
-    let has = |pair: &str| head.uri.query().unwrap_or_default().split('&').any(|it| it == pair);
-    let ready = if has("serializable=true") { Ok(()) } else { readiness::check(&app, &head) };
-    let has_alarm = is_full(&app.store) && !has("exclude=NOSPACE");
-    let reason =
-        ready.as_ref().err().map(ApiError::detail).or(has_alarm.then_some("ALARM NOSPACE"));
-    match reason {
-        None => axum::Json(EtcdHealth { health: "true", reason: "" }).into_response(),
-        Some(reason) => {
-            let unhealthy = axum::Json(EtcdHealth { health: "false", reason });
-            (StatusCode::SERVICE_UNAVAILABLE, unhealthy).into_response()
-        }
-    }
-}
-
-/// `POST /v3/auth/authenticate`: the password is a token.
-pub(super) async fn authenticate(app: App, request: Request) -> Result<Response, Status> {
-    if app.auth.keyring().is_none() {
-        return Err(AUTH_NOT_ENABLED.into());
-    }
-    // This call needs no token, so a large body is not read.
-    let (head, body) = request.into_parts();
-    let deadline = Instant::now() + app.config.limits.request_timeout;
-    let body = body::read_up_to(body, &head, AUTHENTICATE_MAX_BYTES, deadline).await?;
-    let encoding = Encoding::from_headers(&head.headers);
-    let AuthenticateRequest { password, .. } =
-        encoding.decode(&encoding.decompress(body, AUTHENTICATE_MAX_BYTES)?)?;
-    let presented =
-        TokenText::parse(&password).map_err(|why| unauthenticated_error(&why.to_string()));
-    match bearer::resolve_access(&app, Permission::Authenticated, presented.map(Some)).await {
-        Ok(_) => {}
-        Err(error) if error.code() == ErrorCode::Unauthenticated => return Err(BAD_PASSWORD.into()),
-        Err(error) => return Err(error.into()),
-    }
-    let header = Some(header(&app, app.store.revision().0));
-    Reply::new(AuthenticateResponse { header, token: password })
-        .into_response(&app, Method::Authenticate, encoding)
-        .await
+fn member_list(call: &Call) -> MemberListResponse {
+    let app = &call.app;
+    let members = app.store.status().members;
+    let members = members.iter().map(|member| Member {
+        id: member.node.get(),
+        name: member.name.as_str().to_owned(),
+        peer_ur_ls: vec![member.url.to_string()],
+        client_ur_ls: vec![app.auth.client_url(&member.client_url)],
+        is_learner: !member.is_voter,
+    });
+    let members = members.collect();
+    // Only this response has no revision.
+    let header = Some(ResponseHeader { revision: 0, ..call.header() });
+    MemberListResponse { header, members }
 }

@@ -13,7 +13,7 @@ use serde_json::Value as Json;
 
 use super::proto::TxnRequest;
 use crate::api::common::error::ApiError;
-use crate::api::common::names::GRPC_CONTENT_TYPE;
+use crate::api::common::headers::GRPC_CONTENT_TYPE;
 use crate::api::common::params;
 use crate::store::ErrorCode;
 
@@ -93,7 +93,6 @@ impl Encoding {
         frame.freeze()
     }
 
-    /// A message of a stream.
     pub(super) fn encode_stream_item<T: Message>(self, message: &T) -> Bytes {
         match self {
             Self::Json => {

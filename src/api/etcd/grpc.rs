@@ -24,8 +24,9 @@ use super::proto::rpc::Code;
 use super::status::{Status, to_etcd_error};
 use crate::api::common::body::charged_bytes;
 use crate::api::common::error::ApiError;
-use crate::api::common::names::{ETCD_PREFIX, GRPC_STATUS};
+use crate::api::common::headers::GRPC_STATUS;
 use crate::api::common::params::TIMEOUT_MAX;
+use crate::api::common::paths::ETCD_PREFIX;
 use crate::store::ErrorCode;
 
 /// Maximum length of a message in a stream of requests.

@@ -4,9 +4,9 @@
 //! keeps waiting when the leader changes.
 //!
 //! # Invariants
-//! - EK1 A client that stops waiting leaves the queue, as soon as its node can write, unless that
-//!   could violate EK2.
-//! - EK2 A call that fails never releases a lock that an earlier or a later call has acquired.
+//! - A client that stops waiting leaves the queue, as soon as its node can write, unless that
+//!   could violate the next invariant.
+//! - A call that fails never releases a lock that an earlier or a later call has acquired.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -75,7 +75,7 @@ pub(super) async fn acquire(mut call: Call, request: CampaignRequest) -> Result<
     let permit = acquire_waiter_permit(&call.budget, request.name.len() + request.value.len())?;
     let tasks = call.app.tasks.clone();
     let (sender, result) = oneshot::channel();
-    // A separate task continues when the client has disconnected (EK1).
+    // A separate task continues when the client has disconnected.
     let waiter = async move {
         let _permit = permit;
         call.budget.schedule(pin!(enqueue_and_wait(&call, request, sender))).await;
@@ -127,7 +127,7 @@ struct Waiter<'a> {
     name: Vec<u8>,
     key: Key,
     /// The id of the put of `key`. If its response is lost, the id tells it from the puts of other
-    /// calls (EK2).
+    /// calls.
     write_id: WriteId,
 }
 
@@ -226,7 +226,7 @@ impl<'a> Waiter<'a> {
         let Outcome::Put { previous } = outcome else { return Ok(WriteOutcome::NotApplied) };
         let (set_at, mut seen) = (position.index, position.index);
         loop {
-            // An earlier call may have the lock with this key, unless a client is ahead (EK2).
+            // An earlier call may have the lock with this key, unless a client is ahead.
             let mut ahead = None;
             if previous.is_some() {
                 app.store.wait_until_applied(seen, deadline).await?;

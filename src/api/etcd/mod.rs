@@ -14,7 +14,7 @@ mod large_message;
 mod large_range;
 mod leases;
 mod locks;
-mod members;
+mod maintenance;
 mod method;
 mod reply;
 mod scan;
@@ -37,9 +37,9 @@ use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
 
 use self::call::Call;
 pub(super) use self::call::PARAMS;
-pub(super) use self::cluster::{health, version};
 pub(super) use self::encoding::Encoding;
 use self::encoding::Message;
+pub(super) use self::maintenance::{health, version};
 use self::method::{BodyLimit, Method};
 use self::reply::Reply;
 pub(super) use self::schemas::schemas;
@@ -48,8 +48,8 @@ pub(super) use self::status::to_etcd_error;
 use super::App;
 use super::common::auth::access::Permission;
 use super::common::error::ApiError;
-use super::common::names::ETCD_PREFIX;
 use super::common::params;
+use super::common::paths::ETCD_PREFIX;
 use crate::store::StoreError;
 
 /// Replaces `/v3beta/`, the prefix of older etcd releases, with `/v3/`.
@@ -107,17 +107,17 @@ fn dispatch(rpc: Incoming) -> BoxFuture<'static, Response> {
         Method::LeaseKeepAliveBatch => rpc.serve(leases::keep_alive_batch),
         Method::LeaseTimeToLive => rpc.serve(leases::time_to_live),
         Method::LeaseLeases => rpc.serve(leases::list),
-        Method::MemberList => rpc.serve(members::list),
-        Method::MemberRemove => rpc.serve(members::remove),
-        Method::MoveLeader => rpc.serve(members::move_leader),
+        Method::MemberList => rpc.serve(cluster::list),
+        Method::MemberRemove => rpc.serve(cluster::remove),
+        Method::MoveLeader => rpc.serve(cluster::move_leader),
         Method::Snapshot => rpc.serve(snapshot::snapshot),
-        Method::HealthCheck => rpc.serve(cluster::check_health),
-        Method::Alarm => rpc.serve(cluster::alarm),
-        Method::Status => rpc.serve(cluster::status),
-        Method::Defragment => rpc.serve(cluster::defragment),
-        Method::HashKv | Method::Hash => rpc.serve(cluster::hash_kv),
-        Method::Authenticate => rpc.serve_raw(cluster::authenticate),
-        Method::AuthStatus => rpc.serve(cluster::auth_status),
+        Method::HealthCheck => rpc.serve(maintenance::check_health),
+        Method::Alarm => rpc.serve(maintenance::alarm),
+        Method::Status => rpc.serve(maintenance::status),
+        Method::Defragment => rpc.serve(maintenance::defragment),
+        Method::HashKv | Method::Hash => rpc.serve(maintenance::hash_kv),
+        Method::Authenticate => rpc.serve_raw(maintenance::authenticate),
+        Method::AuthStatus => rpc.serve(maintenance::auth_status),
         Method::Lock => rpc.serve(locks::lock),
         Method::Unlock => rpc.serve(locks::unlock),
         Method::Campaign => rpc.serve(elections::campaign),

@@ -4,7 +4,7 @@
 use schemars::SchemaGenerator;
 use serde_json::{Value as Json, json};
 
-use super::cluster::{EtcdHealth, EtcdVersion};
+use super::maintenance::{EtcdHealth, EtcdVersion};
 use super::method::Method;
 use super::status::StatusJson;
 use crate::api::common::json_schema::string_enum;

@@ -25,7 +25,7 @@ use super::method::{Method, ResultKind};
 use super::proto::rpc::{self, Code, ErrorInfo};
 use super::translate::txn::InvalidRequest;
 use crate::api::common::error::{self, ApiError};
-use crate::api::common::names::{GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS};
+use crate::api::common::headers::{GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS};
 use crate::store::{ErrorCode, StoreError, WriteOutcome};
 
 const ERROR_INFO: &str = "type.googleapis.com/google.rpc.ErrorInfo";

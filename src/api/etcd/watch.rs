@@ -1,7 +1,7 @@
 //! `POST /v3/watch`: the changes of keys. Over gRPC, a client may watch many ranges in one stream.
 //!
 //! # Invariants
-//! - EW2 A response without changes has a revision up to which no more changes come.
+//! - A response without changes has a revision up to which no more changes come.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -247,7 +247,7 @@ impl WatchStream {
         })
     }
 
-    /// The revision up to which all watches have sent their changes, if none has more (EW2).
+    /// The revision up to which all watches have sent their changes, if none has more.
     fn sent_revision(&self, subscriber: &Subscriber) -> Option<Index> {
         Some(self.app.store.revision_at(subscriber.caught_up_to()?.previous().unwrap_or_default()))
     }

@@ -1,7 +1,7 @@
 //! Turns the changes of one watch into its responses.
 //!
 //! # Invariants
-//! - EW1 All changes of a revision that a watch sees come in one response, unless its client
+//! - All changes of a revision that a watch sees come in one response, unless its client
 //!   accepts fragments.
 
 use std::collections::VecDeque;

@@ -23,7 +23,7 @@ use crate::api::common::auth::access::{Access, RequestedKeys};
 use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
-use crate::api::common::names::KV_PREFIX;
+use crate::api::common::paths::KV_PREFIX;
 use crate::api::common::request_trace::trace_context;
 use crate::api::common::write::{self, WriteMeter};
 use crate::api::common::{body, read};

@@ -163,7 +163,6 @@ impl Params {
             .transpose()
     }
 
-    /// `lease=` or `ttl=`.
     pub(crate) fn lease_or_ttl(&mut self) -> Result<Expiry, ApiError> {
         match (self.text("lease")?, self.duration("ttl")?.map(check_ttl).transpose()?) {
             (None, None) => Ok(Expiry::Never),
@@ -173,7 +172,6 @@ impl Params {
         }
     }
 
-    /// `acks=`.
     pub(crate) fn acks(&mut self) -> Result<Option<Acks>, ApiError> {
         match self.text("acks")?.as_deref() {
             None | Some("quorum") => Ok(None),
@@ -184,7 +182,6 @@ impl Params {
         }
     }
 
-    /// `consistency=`.
     pub(crate) fn consistency(&mut self) -> Result<Consistency, ApiError> {
         match self.text("consistency")?.as_deref() {
             None | Some("linearizable") => Ok(Consistency::Linearizable),

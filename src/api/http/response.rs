@@ -8,7 +8,7 @@ use bitacora_types::LeaseId;
 
 use crate::api::common::fields::to_json;
 use crate::api::common::forward::Served;
-use crate::api::common::names::{INDEX, TERM};
+use crate::api::common::headers::{INDEX, TERM};
 use crate::store::Receipt;
 
 /// Maximum headers of a response about a key, if the connection stays open. With room for one more,

@@ -18,7 +18,8 @@ use http_body::{Frame, SizeHint};
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
-use crate::api::common::names::{FORWARDED_BY, FORWARDED_CLASS, FORWARDED_FOR, PROPOSE_PATH};
+use crate::api::common::headers::{FORWARDED_BY, FORWARDED_CLASS, FORWARDED_FOR};
+use crate::api::common::paths::PROPOSE_PATH;
 use crate::store::{ErrorCode, WriteOutcome};
 
 /// The fixed charge of a request covers a response of this size.

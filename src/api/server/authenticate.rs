@@ -2,10 +2,10 @@
 //! endpoint requires.
 //!
 //! # Invariants
-//! - AD1 With a cluster secret, a request without a token reaches only public endpoints,
+//! - With a cluster secret, a request without a token reaches only public endpoints,
 //!   unless the option `insecure` lets all clients in.
 //! - A request without a valid certificate never passes for one that a node has forwarded.
-//! - AD3 A node vouches for the clients that need no token there, and for client certificates. It
+//! - A node vouches for the clients that need no token there, and for client certificates. It
 //!   forwards all tokens, except with fault injection requests to another node.
 
 use axum::extract::Request;
@@ -20,7 +20,7 @@ use crate::api::common::auth::audit;
 use crate::api::common::auth::bearer::{find_admin_key, parse_authorization, resolve_access};
 use crate::api::common::auth::policy::{AuthPolicy, ConnectionTrust};
 use crate::api::common::error::ApiError;
-use crate::api::common::names::{ADDRESSEE, FORWARDED_BY};
+use crate::api::common::headers::{ADDRESSEE, FORWARDED_BY};
 use crate::store::{ErrorCode, StoreError, WriteOutcome};
 
 /// Authenticates a request, and stores its [`Access`] in the extensions.
@@ -90,7 +90,7 @@ pub(super) fn require_private_connection(request: &Request) -> Result<(), ApiErr
     Err(ApiError::new(ErrorCode::TlsRequired, detail))
 }
 
-/// The access of a node that forwards the request of a client without a token (AD3).
+/// The access of a node that forwards the request of a client without a token.
 fn peer_access(request: &Request) -> Access {
     match (request.extensions().get(), forwarded_tenant(request)) {
         (Some(ConnectionTrust::Node(_)), Some(Tenant::Certificate(name))) => {

@@ -20,7 +20,7 @@ use super::origin;
 use crate::api::common::auth::access::Permission;
 use crate::api::common::auth::policy::AuthPolicy;
 use crate::api::common::error::ApiError;
-use crate::api::common::names::ETCD_PREFIX;
+use crate::api::common::paths::ETCD_PREFIX;
 use crate::api::common::readiness;
 use crate::api::http::admin::health;
 use crate::api::http::peers::{self, PeerContext};
@@ -39,7 +39,6 @@ pub struct BootstrapState {
     pub waits_for_absent_members: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Name, process and start time of this node.
     pub node_info: NodeInfo,
-    /// Metrics.
     pub metrics: Arc<Metrics>,
     /// The authentication required of clients and peers.
     pub auth: AuthPolicy,

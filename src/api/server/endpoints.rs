@@ -20,7 +20,7 @@ use crate::api::common::auth::access::Access;
 use crate::api::common::auth::access::Permission::{
     Admin, AnyKey, Authenticated, Metrics, Public, ReadAllKeys, WriteAnyKey,
 };
-use crate::api::common::names::PROPOSE_PATH;
+use crate::api::common::paths::PROPOSE_PATH;
 use crate::api::http::admin::{activity, backup, cluster, doctor, faults, health, members, tokens};
 use crate::api::http::data::{
     framing, get, history, leases, locks, log, put, txn, watch, write_status,

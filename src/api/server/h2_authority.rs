@@ -7,9 +7,9 @@
 //! Formats: RFC 9113 for frames, RFC 7541 for fields.
 //!
 //! # Invariants
-//! - AU1 Every frame keeps its length, and only an invalid `:authority` changes.
-//! - AU2 At most one frame is held back.
-//! - AU3 After [`FRAMES_PER_POLL`] frames, other tasks run. So the requests take or refuse their
+//! - Every frame keeps its length, and only an invalid `:authority` changes.
+//! - At most one frame is held back.
+//! - After [`FRAMES_PER_POLL`] frames, other tasks run. So the requests take or refuse their
 //!   frames before more come: h2 needs 280 bytes for a frame with one byte, and keeps that memory.
 
 use std::io;
@@ -78,7 +78,7 @@ impl AuthorityRewriter {
         Self { bytes: BytesMut::new(), checked: PREFACE_BYTES, frames: 0, input }
     }
 
-    /// The task of the connection runs again, after other tasks (AU3).
+    /// The task of the connection runs again, after other tasks.
     pub(super) const fn reset_frame_budget(&mut self) {
         self.frames = 0;
     }
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_valid_authority_and_other_frames_stay_as_they_are_au1() {
+    fn a_valid_authority_and_other_frames_stay_as_they_are() {
         let frames = [
             frame(HEADERS, 0, &[GET, b"\x41\x8c", EXAMPLE]),
             frame(HEADERS, 0, &[GET, b"\x40\x0a:authority\x06host:1"]),
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_authority_is_replaced_in_a_frame_of_the_same_length_au1() {
+    fn an_invalid_authority_is_replaced_in_a_frame_of_the_same_length() {
         let long = |fill| [&b"\x01\x7f\x49."[..], &[fill; 199]].concat();
         let changes: [(&[u8], &[u8]); 4] = [
             (b"\x41\x82\xff\xaf", b"\x41\x02.x"),
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn many_short_frames_are_read_in_several_turns_au3() {
+    fn many_short_frames_are_read_in_several_turns() {
         let short = frame(0, 0, &[b"x"]);
         let sent = [vec![1; PREFACE_BYTES], short.repeat(20 * FRAMES_PER_POLL)].concat();
         let (mut rewriter, mut rest) = (AuthorityRewriter::new(Arc::default()), sent.as_slice());
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_may_arrive_and_be_read_in_chunks_of_any_length_au2() {
+    fn frames_may_arrive_and_be_read_in_chunks_of_any_length() {
         let data = frame(0, 0, &[&frame(HEADERS, 0, &[b"\x81"])]);
         let connection = |request: &[u8]| [&[1; PREFACE_BYTES], request, &data, request].concat();
         let sent = connection(&frame(HEADERS, 0, &[GET, b"\x81"]));

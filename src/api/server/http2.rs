@@ -142,7 +142,7 @@ impl Server {
         state: &Arc<Connection>,
         mut request: Request<Body>,
     ) -> impl Future<Output = Result<Response<ChunkedBody>, h2::Error>> + use<> {
-        // Only the first request must come in time (SV2).
+        // Only the first request must come in time.
         state.progress.set_multiplexed();
         let host = request.uri().authority().map(|host| HeaderValue::from_str(host.as_str()));
         if let Some(Ok(host)) = host {
@@ -217,7 +217,7 @@ impl HttpBody for ChunkedBody {
     }
 }
 
-/// Sends a response. False if its client reads nothing for [`STALL_TIMEOUT`] (SV4).
+/// Sends a response. False if its client reads nothing for [`STALL_TIMEOUT`].
 async fn send_with_timeout(mut stream: Pin<&mut impl Future<Output = ()>>) -> bool {
     // Checks several times: the process may have had no CPU for a moment.
     let pause = STALL_TIMEOUT / u32::from(CHECKS_PER_TIMEOUT);

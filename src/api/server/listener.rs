@@ -5,12 +5,12 @@
 //! its memory more.
 //!
 //! # Invariants
-//! - SV1 Each connection holds a socket permit, and ends at once when it is evicted.
-//! - SV2 The head of a request must arrive within `header_timeout` after its first byte. On a new
+//! - Each connection holds a socket permit, and ends at once when it is evicted.
+//! - The head of a request must arrive within `header_timeout` after its first byte. On a new
 //!   connection the time begins with the connection.
 //! - A drain ends. A busy connection ends after its response or at the deadline, an idle one
 //!   after a short time, so that a request that is already on its way is still served.
-//! - SV4 A connection ends if its client reads nothing of a response for 10 s (`timeouts`), or
+//! - A connection ends if its client reads nothing of a response for 10 s (`timeouts`), or
 //!   nothing of one HTTP/2 stream for a minute (`http2`).
 
 mod accepted;
@@ -55,7 +55,7 @@ use super::threads::Threads;
 use super::timeouts::{CHECKS_PER_TIMEOUT, ConnectionProgress, Socket};
 use crate::api::common::auth::audit::AuditLog;
 use crate::api::common::auth::policy::{AuthPolicy, ConnectionTrust};
-use crate::api::common::names::FORWARDED_BY;
+use crate::api::common::headers::FORWARDED_BY;
 use crate::api::common::on_drop::OnDrop;
 
 /// Maximum headers of a request.
@@ -387,7 +387,7 @@ impl Server {
         }
     }
 
-    /// Ends the connections of clients that are too slow with a request's head (SV2). Also ends
+    /// Ends the connections of clients that are too slow with a request's head. Also ends
     /// connections of other nodes that have been idle for long: such a node may have lost power,
     /// and its connections are never evicted.
     fn close_slow(&self) {

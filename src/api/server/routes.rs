@@ -29,10 +29,9 @@ use crate::api::common::auth::access::Permission::{Authenticated, Public};
 use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
-use crate::api::common::names::{
-    ERROR_CODE, ETCD_PREFIX, FORWARDED_BY, KV_PREFIX, PROPOSE_PATH, TERM,
-};
+use crate::api::common::headers::{ERROR_CODE, FORWARDED_BY, TERM};
 use crate::api::common::on_drop::OnDrop;
+use crate::api::common::paths::{ETCD_PREFIX, KV_PREFIX, PROPOSE_PATH};
 use crate::api::common::request_trace::RequestTrace;
 use crate::api::common::{body, forward, params};
 use crate::api::http::admin::faults;

@@ -49,7 +49,8 @@ pub(super) fn all() -> Map<String, Json> {
     written.chain(generator.take_definitions(true)).collect()
 }
 
-/// Adds the types of requests and responses to `generator`. Returns the schemas that combine several.
+/// Adds the types of requests and responses to `generator`. Returns the schemas that combine
+/// several.
 fn responses(generator: &mut SchemaGenerator) -> Json {
     generator.subschema_for::<(api::NewLease, api::NewToken, api::Renewal, api::Rotation)>();
     generator.subschema_for::<(api::NewFault, api::Replacement, api::TransferRequest)>();

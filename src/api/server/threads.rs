@@ -6,9 +6,9 @@
 //! cores, the main thread does all this, because a change of threads costs more than it gains.
 //!
 //! # Invariants
-//! - TH1 Messages between nodes do not pass through the threads for clients: an election must not
+//! - Messages between nodes do not pass through the threads for clients: an election must not
 //!   wait for clients.
-//! - TH2 The main thread performs no TLS handshake for a client: each one takes about a
+//! - The main thread performs no TLS handshake for a client: each one takes about a
 //!   millisecond, and after a change of leader all clients connect at once.
 
 use std::io;
@@ -74,7 +74,7 @@ impl Threads {
         self.peers.clone().unwrap_or_else(Worker::current)
     }
 
-    /// The thread for handshakes (TH1, TH2).
+    /// The thread for handshakes.
     pub(super) fn for_handshakes(&self) -> Option<Worker> {
         self.handshakes.clone()
     }
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn only_rpc_prefixes_count_as_peer_messages_th1() {
+    fn only_rpc_prefixes_count_as_peer_messages() {
         for head in ["", "PO", "POST /app", "POST /append HTTP/1.1", "POST /vote HTTP/1.1\r\n"] {
             assert!(may_be_peer_message(head.as_bytes()), "{head}");
         }

@@ -23,7 +23,6 @@ const NO_LEADER_MESSAGE: &str = "no leader: the cluster refuses writes until it 
 /// The result of polling one node in one round.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ProbeResult {
-    /// Its heartbeat.
     Responded(Box<Heartbeat>),
     /// A process listens on the port, but did not respond in time.
     TimedOut,
@@ -54,7 +53,6 @@ struct NodeView {
     /// The last index that was committed when the node came up. `None` once it has applied that
     /// index.
     catching_up_to: Option<u64>,
-    /// Its last heartbeat.
     last: Heartbeat,
 }
 

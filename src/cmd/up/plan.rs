@@ -94,7 +94,6 @@ pub struct PlannedNode {
     pub name: String,
     /// The address on which it listens.
     pub listen: SocketAddr,
-    /// Its URL.
     pub url: NodeUrl,
 }
 
@@ -103,7 +102,6 @@ pub struct PlannedNode {
 pub struct ClusterPlan {
     /// The directory for the data and the logs of all nodes.
     pub dir: PathBuf,
-    /// The nodes.
     pub nodes: Vec<PlannedNode>,
     /// Additional arguments for `serve`.
     pub extra_args: Vec<String>,
@@ -172,7 +170,7 @@ impl ClusterPlan {
         addresses.join(",")
     }
 
-    /// The file for the diagnostics of one node.
+    /// The file for the log output of one node.
     pub fn log_file(&self, node: &PlannedNode) -> PathBuf {
         self.dir.join(format!("{}.log", node.name))
     }

@@ -1,4 +1,4 @@
-//! The file of the journal: who owns it (JO3), and where it continues after a crash (JO1).
+//! The file of the journal: who owns it, and where it continues after a crash.
 
 use std::ffi::OsString;
 use std::io;
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn after_any_crash_the_file_has_whole_lines_and_continues_after_the_last_one_jo1() {
+    fn after_any_crash_the_file_has_whole_lines_and_continues_after_the_last_one() {
         let sizes = [10, 700, 1_200_000, 30, 200_000, 5];
         let lines: Vec<_> = (0..).zip(sizes).map(|(index, size)| line(index, size)).collect();
         for (calls, tear) in (0..12).zip(TearPolicy::ALL.into_iter().cycle()) {
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn another_node_gets_another_file_and_another_cluster_a_new_one_jo3() {
+    fn another_node_gets_another_file_and_another_cluster_a_new_one() {
         let disk = MemDisk::new();
         disk.put(Path::new(PATH), b"of the original program\n");
         open(&disk, "a", "old").unwrap().append(&line(7, 1), Index::new(8)).unwrap();

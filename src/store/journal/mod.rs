@@ -5,11 +5,11 @@
 //! data from it. After a start it continues after its own last line.
 //!
 //! # Invariants
-//! - JO1 The lines have no gap and no duplicate, even after a crash. If the history no longer has
+//! - The lines have no gap and no duplicate, even after a crash. If the history no longer has
 //!   some entries, one line says which.
-//! - JO2 The line of an entry is the same on all nodes.
-//! - JO3 A file belongs to one node of one cluster.
-//! - JO4 If the file cannot be written, the node warns, continues, and tries again.
+//! - The line of an entry is the same on all nodes.
+//! - A file belongs to one node of one cluster.
+//! - If the file cannot be written, the node warns, continues, and tries again.
 
 mod file;
 mod line;
@@ -78,8 +78,8 @@ struct Journal {
 }
 
 impl Journal {
-    /// Writes what `view` has and the file lacks, and logs the start and the end of a failure
-    /// (JO4). Blocks.
+    /// Writes what `view` has and the file lacks, and logs the start and the end of a failure.
+    /// Blocks.
     fn update(mut self, view: &StateView) -> Self {
         let (result, file) = (self.catch_up(view), self.path.display());
         match (&result, self.has_failed) {

@@ -39,7 +39,6 @@ impl From<hyper::Error> for ConnectionError {
 pub struct BufferedResponse {
     /// The HTTP status.
     pub status: u16,
-    /// The body.
     pub body: Bytes,
 }
 

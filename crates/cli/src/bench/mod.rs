@@ -63,7 +63,6 @@ pub struct BenchContext {
 }
 
 impl BenchContext {
-    /// The counters.
     pub fn counters(&self) -> LockGuard<'_, Counters> {
         lock(&self.counters)
     }

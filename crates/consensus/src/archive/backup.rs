@@ -10,7 +10,7 @@
 //! ```
 //!
 //! # Invariants
-//! - BA1 A backup with a flipped, missing or additional byte is refused.
+//! - A backup with a flipped, missing or additional byte is refused.
 //! - The header and the snapshot have the same index, term and number of keys.
 
 use std::io::{self, BufRead, BufReader, Read};
@@ -110,7 +110,6 @@ impl BackupError {
 
 /// A backup that is to be written.
 pub struct Backup {
-    /// Its header.
     pub header: BackupHeader,
     header_lines: Bytes,
     view: StateView,
@@ -213,15 +212,12 @@ fn is_current(
 
 /// A backup that was read and verified.
 pub struct VerifiedBackup {
-    /// Its header.
     pub header: BackupHeader,
-    /// Its state.
     pub state: State,
 }
 
 /// A backup that was verified without loading its state.
 pub struct BackupSummary {
-    /// Its header.
     pub header: BackupHeader,
     /// What its state contains.
     pub state: snapshot::Summary,
@@ -409,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn bit_flips_truncation_and_trailing_bytes_are_corruption_ba1() {
+    fn bit_flips_truncation_and_trailing_bytes_are_corruption() {
         let good = sample();
         for length in 0..good.len() {
             let error = read_and_verify(&good[..length]).err().unwrap();

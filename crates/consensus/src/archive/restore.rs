@@ -1,12 +1,12 @@
 //! Creates a new cluster of one node from a backup.
 //!
 //! The new cluster has an id of its own, so its node and the nodes of the old cluster refuse each
-//! other's messages. Keys keep their indexes, and new entries continue far above them (RS2).
+//! other's messages. Keys keep their indexes, and new entries continue far above them.
 //!
 //! # Invariants
-//! - RS1 The identity is written last, and no node starts with a log or a snapshot but without an
+//! - The identity is written last, and no node starts with a log or a snapshot but without an
 //!   identity ([`identity::ensure_no_orphaned_files`]). So an incomplete directory is never used.
-//! - RS2 No index of the lost cluster, or of an earlier restore, is used again. Revisions, fencing
+//! - No index of the lost cluster, or of an earlier restore, is used again. Revisions, fencing
 //!   tokens and lease ids derive from indexes. This holds if clocks are roughly right, and no
 //!   cluster writes a million entries a second: `docs/adr/0031-indexes-after-a-restore.md`.
 
@@ -39,7 +39,7 @@ const CLOCK_SKEW_MAX_MS: u64 = 60_000;
 )]
 pub struct WrongClock(&'static str);
 
-/// The index after which the new cluster continues (RS2), for a backup that ends at `last`.
+/// The index after which the new cluster continues, for a backup that ends at `last`.
 ///
 /// # Errors
 /// The clock is before the backup, or too far in the future.
@@ -66,7 +66,6 @@ pub struct RestoreTarget<'a> {
     pub data_dir: &'a Path,
     /// The directory of its log.
     pub log_dir: &'a Path,
-    /// Its name.
     pub name: NodeName,
     /// Its URL for other nodes.
     pub url: NodeUrl,
@@ -143,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_restore_continues_above_all_that_earlier_clusters_can_have_reached_rs2() {
+    fn a_later_restore_continues_above_all_that_earlier_clusters_can_have_reached() {
         const HOUR_MS: u64 = 3_600_000;
         let at = |hours: u64| EPOCH_UNIX_MS + hours * HOUR_MS;
         let restored =
@@ -160,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn no_node_starts_from_an_interrupted_restore_rs1() {
+    fn no_node_starts_from_an_interrupted_restore() {
         let contents = backup::read_and_verify(SAMPLE).unwrap();
         // There is no space for the log, so there is no snapshot either.
         let full = MemDisk::new();

@@ -4,7 +4,7 @@
 //! and how far a follower is behind. All times are on the node's monotonic clock.
 //!
 //! # Invariants
-//! - AP1 Memory is bounded: [`BATCHES_MAX`] batches. At this limit, batches of the older half are
+//! - Memory is bounded: [`BATCHES_MAX`] batches. At this limit, batches of the older half are
 //!   merged, and an age may then be underestimated by 1/[`AGE_PRECISION`]. The lag of a follower is
 //!   the age of the oldest entry that the follower lacks. This age stays known while the leader
 //!   appends more.
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_bounded_and_old_ages_are_less_exact_ap1() {
+    fn memory_is_bounded_and_old_ages_are_less_exact() {
         let appended = AppendHistory::default();
         let count = 5 * BATCHES_MAX as u64;
         for index in 1..=count {
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_of_one_moment_are_bounded_too_ap1() {
+    fn batches_of_one_moment_are_bounded_too() {
         let appended = AppendHistory::default();
         for index in 1..=3 * BATCHES_MAX as u64 {
             record_append(&appended, index..=index, ms(7), 1);

@@ -4,7 +4,7 @@
 //! and dashboards all use this one rule.
 //!
 //! # Invariants
-//! - SE1 A voter counts only if it responds, has space on its disk, and is nearly up to date.
+//! - A voter counts only if it responds, has space on its disk, and is nearly up to date.
 
 use std::time::Duration;
 
@@ -37,9 +37,7 @@ pub enum Liveness {
 /// A member as the leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Its id.
     pub node: RaftId,
-    /// Its name.
     pub name: NodeName,
     /// Whether it votes.
     pub is_voter: bool,
@@ -105,7 +103,7 @@ impl MemberStatus {
         self.is_voter && self.is_alive() && self.has_space() && self.is_caught_up()
     }
 
-    /// Whether writes can count on it (SE1). A leader refuses writes if no majority has space for
+    /// Whether writes can count on it. A leader refuses writes if no majority has space for
     /// them.
     pub fn is_healthy(&self) -> bool {
         self.is_active_voter() && self.space_level == SpaceLevel::Enough
@@ -191,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unresponsive_lagging_or_low_space_voter_does_not_count_se1() {
+    fn unresponsive_lagging_or_low_space_voter_does_not_count() {
         let failure_tolerance =
             |members: &[MemberStatus]| ClusterHealth::from_members(members).failure_tolerance();
         let three = || MemberStatus::parse_shorthand_list("n1* n2 n3");

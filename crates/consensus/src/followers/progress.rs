@@ -5,12 +5,12 @@
 //! response. All times are on this node's monotonic clock: clocks of two nodes are never compared.
 //!
 //! # Invariants
-//! - RC1 Acknowledgement times and responses count for one term only: a follower may have lost an
+//! - Acknowledgement times and responses count for one term only: a follower may have lost an
 //!   entry that it acknowledged to an earlier leader. The times of the term before are kept for
 //!   receipts of its committed entries, which cannot be lost.
-//! - RC2 Memory is bounded: [`ACKS_MAX`] acknowledgements and [`LATENCY_SAMPLES_MAX`] durations for
+//! - Memory is bounded: [`ACKS_MAX`] acknowledgements and [`LATENCY_SAMPLES_MAX`] durations for
 //!   each member.
-//! - RC3 `last_acked_entries` has only committed entries, and never goes back. Another leader may
+//! - `last_acked_entries` has only committed entries, and never goes back. Another leader may
 //!   truncate entries that are not committed.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -70,7 +70,7 @@ pub struct ProgressTracker {
 
 #[derive(Default)]
 struct ProgressTable {
-    /// The term for which times and responses count (RC1).
+    /// The term for which times and responses count.
     term: Term,
     /// When this node was first seen to lead, and in which term.
     led_since: Option<(Term, Duration)>,
@@ -330,7 +330,7 @@ impl ProgressTracker {
         last.unwrap_or_default().1
     }
 
-    /// Records committed entries that members are known to have on disk (RC3).
+    /// Records committed entries that members are known to have on disk.
     pub(crate) fn merge_acknowledged(&self, known: impl IntoIterator<Item = (RaftId, Position)>) {
         let mut table = self.table();
         for (node, upto) in known {
@@ -486,7 +486,7 @@ impl ProgressTable {
     }
 
     /// The record of `node` for reports of `term`; `None` if that term is over. A new term starts
-    /// without times and responses (RC1).
+    /// without times and responses.
     fn progress_in_term(&mut self, node: RaftId, term: Term) -> Option<&mut FollowerProgress> {
         if term < self.term {
             return None;
@@ -544,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledgement_counts_only_in_its_term_rc1() {
+    fn an_acknowledgement_counts_only_in_its_term() {
         let followers = ProgressTracker::default();
         followers.record_durable(NODE, at(1, 100), ms(0), ms(5));
         followers.record_contact(OTHER, Term::new(2), ms(6));
@@ -560,7 +560,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_was_acknowledged_before_the_term_ended_keeps_its_receipt_rc1() {
+    fn a_write_that_was_acknowledged_before_the_term_ended_keeps_its_receipt() {
         let followers = ProgressTracker::default();
         followers.record_durable(NODE, at(1, 100), ms(0), ms(5));
         followers.record_contact(NODE, Term::new(2), ms(6));
@@ -643,7 +643,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_bounded_rc2() {
+    fn memory_is_bounded() {
         let followers = ProgressTracker::default();
         for index in 0..2 * ACKS_MAX as u64 {
             followers.record_durable(NODE, at(1, index), ms(0), ms(index));
@@ -660,7 +660,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_member_has_acknowledged_never_goes_back_rc3() {
+    fn what_a_member_has_acknowledged_never_goes_back() {
         let followers = ProgressTracker::default();
         followers.merge_acknowledged([(NODE, at(2, 10)), (OTHER, at(1, 7))]);
         followers.merge_acknowledged([(NODE, at(1, 9)), (OTHER, at(3, 11))]);

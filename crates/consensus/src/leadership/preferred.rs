@@ -2,7 +2,7 @@
 //! after it was without a leader for longer than an election timeout.
 //!
 //! # Invariants
-//! - PL1 It gets leadership once for each return. So it does not undo a transfer by an operator, or
+//! - It gets leadership once for each return. So it does not undo a transfer by an operator, or
 //!   a transfer because of its disk or its links.
 
 use std::convert::Infallible;

@@ -3,9 +3,9 @@
 //! `change` executes a plan; `--dry-run` only shows it.
 //!
 //! # Invariants
-//! - PL1 A change that a majority of the present voters cannot commit is never tried.
-//! - PL2 A change after which no majority would respond must be forced.
-//! - PL3 No change leaves a cluster without a voter.
+//! - A change that a majority of the present voters cannot commit is never tried.
+//! - A change after which no majority would respond must be forced.
+//! - No change leaves a cluster without a voter.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,22 +18,11 @@ use crate::followers::{ClusterHealth, Liveness, MemberStatus, SpaceLevel};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipChange {
     /// Admits a node as a learner.
-    Admit {
-        /// Its name.
-        name: NodeName,
-        /// Its id.
-        node: RaftId,
-    },
+    Admit { name: NodeName, node: RaftId },
     /// Makes a learner a voter. If there is a voter of the same name, the learner replaces it.
-    Promote {
-        /// Its name.
-        name: NodeName,
-    },
+    Promote { name: NodeName },
     /// Removes a member.
-    Remove {
-        /// Its name.
-        name: NodeName,
-    },
+    Remove { name: NodeName },
     /// Replaces a voter with a learner, in one step.
     Replace {
         /// The voter that is removed.
@@ -370,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn removal_needs_a_live_majority_afterwards_pl2() {
+    fn removal_needs_a_live_majority_afterwards() {
         assert!(remove("n3", "n1* n2 n3").is_allowed(false));
         assert!(remove("n3", "n1* n2 n3!").is_allowed(false));
         assert!(
@@ -387,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_tried_that_a_majority_cannot_commit_pl1() {
+    fn nothing_is_tried_that_a_majority_cannot_commit() {
         let stuck = remove("n3", "n1* n2! n3!");
         assert!(!stuck.is_allowed(true), "force does not make a majority");
         assert!(
@@ -398,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_voter_is_never_removed_pl3() {
+    fn the_last_voter_is_never_removed() {
         assert!(!remove("n1", "n1*").is_allowed(true));
         assert!(!remove("n1", "n1* +n2").is_allowed(true));
     }

@@ -17,7 +17,6 @@ use crate::transcript::Event;
 /// A member's acknowledgement of an entry, as the leader saw it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ack {
-    /// The member.
     pub member: Arc<Member>,
     /// Whether this member is the leader.
     pub is_leader: bool,

@@ -31,7 +31,6 @@ pub enum StartError {
     /// A snapshot is corrupt.
     #[error("the snapshot {file} is corrupt: {why}")]
     Snapshot {
-        /// The file.
         file: String,
         /// What is wrong with it.
         why: String,
@@ -42,7 +41,6 @@ pub enum StartError {
     /// A newer release has written the data.
     #[error("cannot read {file}: {why}. Start this node with the newer release")]
     NewerFormat {
-        /// The file.
         file: String,
         /// What this release does not know.
         why: String,

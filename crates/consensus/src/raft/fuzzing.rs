@@ -30,9 +30,9 @@ pub(crate) fn check_round_trip<T, E>(
 ) {
     let Ok(read) = decode(bytes.clone()) else { return };
     let written = encode(&read);
-    assert!(!is_strict || written == *bytes, "Z1: encoded in another way: {bytes:?}");
+    assert!(!is_strict || written == *bytes, "encoded in another way: {bytes:?}");
     let again = decode(written.clone()).map(|again| encode(&again));
-    assert!(again.is_ok_and(|again| again == written), "Z1: not decoded as it was encoded");
+    assert!(again.is_ok_and(|again| again == written), "not decoded as it was encoded");
 }
 
 /// Decodes and encodes a raft message. `kind` from 0 to 10 selects the kind of message.

@@ -5,7 +5,7 @@
 //! any other node asks the leader.
 //!
 //! # Invariants
-//! - RB1 A read shares only a round that starts after the read has arrived. While one round is in
+//! - A read shares only a round that starts after the read has arrived. While one round is in
 //!   flight, reads accumulate for the next.
 
 use std::convert::Infallible;
@@ -85,7 +85,7 @@ impl Rounds {
         tokio::task::yield_now().await;
         let _guard = timeout(BATCH_WAIT_MAX, self.in_flight.lock()).await;
         let _permit = self.permits.acquire().await;
-        // A read that arrives from now on needs another round (RB1).
+        // A read that arrives from now on needs another round.
         lock(&self.next).take();
         // Both branches are cancel-safe. The round ends with the deadline of its last read.
         tokio::select! {
@@ -104,7 +104,7 @@ mod tests {
     const INDEX: Index = Index::new(7);
 
     #[tokio::test]
-    async fn reads_share_a_round_only_if_they_arrive_before_it_starts_rb1() {
+    async fn reads_share_a_round_only_if_they_arrive_before_it_starts() {
         let (barriers, tasks) = (ReadBarriers::default(), Tasks::new());
         let (started, mut rounds) = watch::channel(0);
         let join = || {

@@ -77,7 +77,6 @@ impl fmt::Display for Payload {
 /// What the membership in the log says about a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberNode {
-    /// Its name.
     pub name: NodeName,
     /// The URL at which other nodes reach it.
     pub url: NodeUrl,

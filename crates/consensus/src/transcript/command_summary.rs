@@ -1,4 +1,4 @@
-//! Describes a command by its keys, never by its values (TR1).
+//! Describes a command by its keys, never by its values.
 
 use bitacora_config::LogLanguage;
 use bitacora_state::command::Command;
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_description_has_a_few_escaped_keys_and_no_value_tr1() {
+    fn a_description_has_a_few_escaped_keys_and_no_value() {
         let long = "k".repeat(100);
         let pair = |key: &str| (Key::new(key).unwrap(), Value::new(b"secret").unwrap());
         let pairs = ["año", "a\n\x1b[2J", &long, "d", "e"].map(pair).into();

@@ -19,9 +19,7 @@ use crate::status::Member;
 /// Another node.
 #[derive(Debug, Clone, Copy)]
 pub struct Peer<'a> {
-    /// Its id.
     pub node: RaftId,
-    /// Its name.
     pub name: &'a NodeName,
     /// The URL at which this node reaches it.
     pub url: &'a NodeUrl,

@@ -4,10 +4,10 @@
 //! at `debug`. `event` has the texts.
 //!
 //! # Invariants
-//! - TR1 A line names keys, never values.
-//! - TR2 At most `LINES_MAX` lines about writes are logged in a second. Under more load, one
+//! - A line names keys, never values.
+//! - At most `LINES_MAX` lines about writes are logged in a second. Under more load, one
 //!   summary per second replaces them.
-//! - TR3 A peer that stops responding causes one warning, a reminder every `REMINDER_INTERVAL`,
+//! - A peer that stops responding causes one warning, a reminder every `REMINDER_INTERVAL`,
 //!   and one line when it responds again.
 
 mod command_summary;
@@ -58,7 +58,7 @@ impl Transcript {
         self.language == LogLanguage::Spanish || LevelFilter::current() >= Level::DEBUG
     }
 
-    /// Logs an event, or counts it for the next summary (TR2).
+    /// Logs an event, or counts it for the next summary.
     pub fn log(&self, event: &Event<'_>) {
         let level = event.level();
         if level == Level::DEBUG && !(self.is_detailed() && lock(&self.writes).admit(event)) {
@@ -175,7 +175,7 @@ impl Outage {
     }
 }
 
-/// Limits the lines about writes (TR2).
+/// Limits the lines about writes.
 #[derive(Default)]
 struct Throttle {
     since: Duration,
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn under_load_one_summary_per_second_replaces_the_lines_until_the_load_ends_tr2() {
+    fn under_load_one_summary_per_second_replaces_the_lines_until_the_load_ends() {
         let mut throttle = Throttle::default();
         let mut second = |number, events| {
             let logged = (0..events).filter(|_| throttle.admit(&Event::NotLeader(None))).count();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_has_one_warning_and_then_reminders_tr3() {
+    fn an_outage_has_one_warning_and_then_reminders() {
         let (name, url) = ("node2".parse().unwrap(), "http://node2:5000".parse().unwrap());
         let (peer, error) =
             (Peer { node: RaftId::new(2), name: &name, url: &url }, PeerError::Timeout(seconds(1)));

@@ -1,4 +1,4 @@
-//! Reads the buckets of a database, and trusts none of its numbers (ES2).
+//! Reads the buckets of a database, and trusts none of its numbers.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Seek, SeekFrom};

@@ -32,7 +32,6 @@ pub struct Proposal {
     /// The token of the client's request. `None`: a node has proposed the command by itself, or the
     /// request had no token. Then everything is allowed.
     pub principal: Option<Principal>,
-    /// The command.
     pub command: Command,
 }
 
@@ -42,7 +41,6 @@ pub struct Proposal {
 pub enum Command {
     /// Sets one key.
     Put {
-        /// The key.
         key: Key,
         /// The new value.
         value: Value,
@@ -53,7 +51,6 @@ pub enum Command {
     },
     /// Removes one key.
     Delete {
-        /// The key.
         key: Key,
         /// The command changes nothing if this does not hold.
         precondition: Precondition,
@@ -68,10 +65,7 @@ pub enum Command {
         command: Box<Command>,
     },
     /// Ensures that a write that has not been applied yet never will be.
-    Cancel {
-        /// The id of the write.
-        id: WriteId,
-    },
+    Cancel { id: WriteId },
     /// From now on, the log may have commands of this format.
     Upgrade {
         /// All members support it.
@@ -257,7 +251,6 @@ pub enum Outcome {
     Duplicate {
         /// The entry that applied it.
         position: Position,
-        /// Its outcome.
         outcome: Box<Outcome>,
     },
     /// The write id belongs to another write. Nothing changed.

@@ -18,7 +18,6 @@ pub enum TokenChange {
     Create(NewToken),
     /// Gives a token another expiry.
     Renew {
-        /// The token.
         id: TokenId,
         /// Its new expiry.
         expiry: TokenExpiry,
@@ -40,7 +39,6 @@ pub enum TokenChange {
     /// Removes a token and those that it has replaced, unless it was renewed after the leader has
     /// found it expired.
     Expire {
-        /// The token.
         id: TokenId,
         /// The expiry that the leader has found, in milliseconds since 1970.
         expires_unix_ms: u64,
@@ -61,7 +59,6 @@ pub struct TokenExpiry {
 pub struct NewToken {
     /// Its id, a random number.
     pub id: TokenId,
-    /// Its name.
     pub name: TokenName,
     /// The SHA-256 hash of its text, which only the client knows.
     pub hash: [u8; 32],

@@ -169,7 +169,6 @@ names! {
 pub enum TxnOp {
     /// Sets a key.
     Put {
-        /// The key.
         key: Key,
         /// The new value.
         value: Value,
@@ -178,7 +177,6 @@ pub enum TxnOp {
     },
     /// Changes a part of a key, which must exist.
     Update {
-        /// The key.
         key: Key,
         /// The new value; `None`: the key keeps its value.
         value: Option<Value>,
@@ -188,7 +186,6 @@ pub enum TxnOp {
     /// Adds a number to the value of a key. The value must be an integer, written as text. If
     /// the key does not exist, its value counts as 0.
     Add {
-        /// The key.
         key: Key,
         /// What to add.
         amount: i64,
@@ -199,23 +196,16 @@ pub enum TxnOp {
         keys: KeyRange,
     },
     /// Reads a key.
-    Get {
-        /// The key.
-        key: Key,
-    },
+    Get { key: Key },
     /// Reads keys in order.
     List {
-        /// The keys.
         keys: KeyRange,
         /// Maximum number of keys.
         limit: u32,
     },
     /// Keeps the keys of a range as they are at this point, without reading them. It takes constant
     /// time and has no limit: the node that responds reads them afterwards.
-    Scan {
-        /// The keys.
-        keys: KeyRange,
-    },
+    Scan { keys: KeyRange },
     /// Grants a lease.
     Grant {
         /// Its id, which must be new. `None`: the state chooses one.
@@ -225,7 +215,6 @@ pub enum TxnOp {
     },
     /// Revokes a lease and removes its keys. Changes nothing if there is no such lease.
     Revoke {
-        /// The lease.
         lease: LeaseId,
         /// Only if it was granted by this entry. Another lease may have the same id by now.
         granted: Option<Index>,
@@ -419,10 +408,7 @@ pub enum TxnOpResult {
     /// A `Scan`. An encoded outcome has [`Self::Evicted`] in its place.
     Scanned(KeySnapshot),
     /// A `Grant`.
-    Granted {
-        /// The id of the lease.
-        lease: LeaseId,
-    },
+    Granted { lease: LeaseId },
     /// A `Revoke`.
     Revoked {
         /// How many keys were removed; `None` if there was no such lease.

@@ -70,7 +70,6 @@ pub struct Summary {
     pub keys: u64,
     /// Bytes of keys and values.
     pub key_value_bytes: u64,
-    /// The hash of the state.
     pub hash: StateHash,
 }
 

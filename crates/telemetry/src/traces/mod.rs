@@ -6,10 +6,10 @@
 //! recorded has no spans.
 //!
 //! # Invariants
-//! - R1 A span that is not recorded allocates nothing.
+//! - A span that is not recorded allocates nothing.
 //! - Recording never waits: finished spans go into a bounded queue. Spans that do not fit are
 //!   dropped and counted.
-//! - R3 A span is recorded when it is dropped, so the span of a cancelled request is recorded too.
+//! - A span is recorded when it is dropped, so the span of a cancelled request is recorded too.
 
 mod otlp;
 pub(super) mod requests;
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_span_is_recorded_with_its_parent_when_it_is_dropped_r3() {
+    fn a_span_is_recorded_with_its_parent_when_it_is_dropped() {
         let (traces, collector) = collecting_traces(Sampler::default());
         let message = traces.child_span(Some(incoming(true)), "POST /append", Kind::Server, None);
         let at = Duration::from_millis;
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unsampled_request_has_no_span_r1() {
+    fn an_unsampled_request_has_no_span() {
         let (traces, collector) = collecting_traces(Sampler::default());
         let message = traces.child_span(Some(incoming(false)), "POST /append", Kind::Server, None);
         assert_eq!(message.context(), None);

@@ -81,7 +81,7 @@ impl Exporter {
     }
 
     /// The layer that sends the spans of requests, for
-    /// [`start`](crate::diagnostics::start).
+    /// [`start`](crate::logging::start).
     pub fn layer(&self) -> RequestLayer {
         requests::layer(self.tracer())
     }

@@ -2,7 +2,7 @@
 //! against it.
 //!
 //! # Invariants
-//! - AC1 A handler gets the keys of a request only as [`RequestedKeys`], so it cannot forget to
+//! - A handler gets the keys of a request only as [`RequestedKeys`], so it cannot forget to
 //!   check them.
 //! - An error says which right is missing, never whether a key exists.
 
@@ -181,7 +181,7 @@ pub(crate) fn unauthenticated_error(reason: &str) -> ApiError {
     ApiError::new(ErrorCode::Unauthenticated, detail).with_header(scheme, "Bearer")
 }
 
-/// Keys that a client has named (AC1).
+/// Keys that a client has named.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RequestedKeys<T>(pub(crate) T);
 

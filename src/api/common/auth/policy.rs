@@ -28,7 +28,7 @@ impl ConnectionTrust {
         Ok(if is_local { Self::Private } else { Self::Plaintext })
     }
 
-    /// If this node no longer trusts the key of another node, that node counts as a client (SC2).
+    /// If this node no longer trusts the key of another node, that node counts as a client.
     pub(crate) fn revalidate(self, keyring: &Keyring) -> Self {
         match self {
             Self::Node(key) if !keyring.current_tls().trusts(key) => Self::Private,

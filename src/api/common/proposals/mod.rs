@@ -22,7 +22,7 @@ use self::messages::{BATCH_LEN_MAX, Write, WriteResult};
 use self::outbox::{PendingWrite, QueueKey};
 use super::error::{ApiError, SendError};
 use super::forward;
-use super::names::PROPOSE_PATH;
+use super::paths::PROPOSE_PATH;
 use crate::api::App;
 use crate::store::{Member, OutcomeCapture, Receipt, StoreError, WriteOptions};
 

@@ -1,7 +1,7 @@
 //! Collects the writes that may share a request to the leader.
 //!
 //! # Invariants
-//! - OB1 A batch has one tenant, one class and one timeout. The leader responds when all its writes
+//! - A batch has one tenant, one class and one timeout. The leader responds when all its writes
 //!   are decided, so no write waits for another tenant, or beyond its own deadline.
 
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ pub(crate) struct PendingWrite {
     pub(super) result: oneshot::Sender<Result<WriteResult, SendError>>,
 }
 
-/// What the writes of a batch have in common (OB1).
+/// What the writes of a batch have in common.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct QueueKey {
     pub leader: RaftId,
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_writes_with_the_same_key_share_a_batch_ob1() {
+    async fn only_writes_with_the_same_key_share_a_batch() {
         let key = |tenant| QueueKey {
             leader: RaftId::new(1),
             tenant,

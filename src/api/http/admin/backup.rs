@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use bitacora_types::Index;
 
 use crate::api::common::error::ApiError;
-use crate::api::common::names::INDEX;
+use crate::api::common::headers::INDEX;
 use crate::api::common::read;
 use crate::api::common::transfer::{Transfer, send_verified};
 use crate::api::http::extract::Context;

@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::to_json;
 use crate::api::common::forward::{self, Served};
-use crate::api::common::names::FORWARDED_BY;
+use crate::api::common::headers::FORWARDED_BY;
 use crate::api::http::extract::{Context, WithBody, parse_json_object};
 use crate::api::http::params::{self, Param, ParamKind};
 use crate::api::{App, FaultInjector};

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::key_item;
 use crate::api::common::forward::Served;
-use crate::api::common::names::LEASES_PREFIX;
+use crate::api::common::paths::LEASES_PREFIX;
 use crate::api::http::extract::{Context, PathParam, WriteRequest, parse_json_object};
 use crate::api::http::params::{self, Param, ParamKind};
 use crate::api::http::response::Written;
@@ -64,7 +64,8 @@ fn only_result(written: &Written) -> Option<&TxnOpResult> {
     if let Outcome::Txn(txn) = &written.receipt.outcome { txn.results.first() } else { None }
 }
 
-/// Sends a keep-alive for the client of `context`. True if the leader says that the lease has ended.
+/// Sends a keep-alive for the client of `context`. True if the leader says that the lease has
+/// ended.
 async fn has_ended(mut context: Context, lease: LeaseId) -> bool {
     context.head.uri = format!("{LEASES_PREFIX}{lease}/keepalive").parse().unwrap_or_default();
     context.deadline = Instant::now() + context.app.config.limits.request_timeout;

@@ -23,11 +23,12 @@ use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::item;
 use crate::api::common::forward::{self, Served};
+use crate::api::common::headers::FORWARDED_BY;
 use crate::api::common::lock::{
     SHUTDOWN_GRACE, acquire_waiter_permit, cleanup_deadline, propose_cleanup, retry_cleanup,
 };
-use crate::api::common::names::{FORWARDED_BY, LOCKS_PREFIX};
 use crate::api::common::on_drop::OnDrop;
+use crate::api::common::paths::LOCKS_PREFIX;
 use crate::api::common::{read, route};
 use crate::api::http::extract::{Context, WithBody};
 use crate::api::http::params::{self, Param, ParamKind};

@@ -17,7 +17,7 @@ use crate::api::App;
 use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
-use crate::api::common::names::WRITES_PREFIX;
+use crate::api::common::paths::WRITES_PREFIX;
 use crate::api::common::receipt;
 use crate::api::http::extract::{Context, PathParam, WriteRequest};
 use crate::api::http::params::{self, Param};

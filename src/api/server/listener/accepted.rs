@@ -70,13 +70,13 @@ impl ConnectionGuard {
         TimeoutStream::new(stream, self.connection.progress.clone(), self.server.metrics.clone())
     }
 
-    /// What the connection begins with (TH1).
+    /// What the connection begins with.
     async fn peek_preface(&self, stream: &TcpStream) -> io::Result<Preface> {
         // All branches are cancel-safe: nothing is read yet.
         tokio::select! {
             preface = threads::peek_preface(stream) => preface,
             error = self.evicted() => Err(error),
-            // SV2, for a client that sends nothing at all.
+            // The header timeout also applies to a client that sends nothing.
             () = tokio::time::sleep(self.server.limits.header_timeout) => {
                 Err(io::Error::new(io::ErrorKind::TimedOut, "no request arrived"))
             }
@@ -93,7 +93,7 @@ impl ConnectionGuard {
         }
     }
 
-    /// Performs the handshake on another thread (TH2). The messages of other nodes, and on a small
+    /// Performs the handshake on another thread. The messages of other nodes, and on a small
     /// machine also the requests of clients, continue on the main thread.
     fn spawn_tls(self, stream: TcpStream) -> io::Result<()> {
         let (threads, tasks) = (self.server.threads.clone(), self.server.tasks.clone());
@@ -236,7 +236,6 @@ impl ConnectionGuard {
         }
     }
 
-    /// SV1.
     async fn evicted(&self) -> io::Error {
         self.connection.client.account.evicted().await;
         io::Error::new(io::ErrorKind::ConnectionAborted, "other clients need its resources")

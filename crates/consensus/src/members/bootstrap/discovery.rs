@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn existing_cluster_takes_precedence_over_an_uninitialized_one_fo3() {
+    fn existing_cluster_takes_precedence_over_an_uninitialized_one() {
         let mut round = DiscoveryRound::default();
         round.record_response(&me(), &other(1), Ok(response(Some("a"), false)));
         round.record_response(&me(), &other(2), Err(PeerError::Unreachable("gone".to_owned())));

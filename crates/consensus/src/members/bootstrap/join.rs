@@ -6,7 +6,7 @@
 //! in the middle, the node comes back under another id and replaces the member of the same name.
 //!
 //! # Invariants
-//! - JO1 An id belongs to one disk for ever, so an empty disk never votes under an old id.
+//! - An id belongs to one disk for ever, so an empty disk never votes under an old id.
 
 use bitacora_peer::PeerError;
 use bitacora_types::{ClusterId, Index, NodeUrl};

@@ -10,9 +10,9 @@
 //! (`discovery`).
 //!
 //! # Invariants
-//! - FO1 A node does not vote before its identity is durable.
-//! - FO2 A node with an identity never accepts another one.
-//! - FO3 A node with an empty disk never bootstraps a cluster with a node that already belongs to
+//! - A node does not vote before its identity is durable.
+//! - A node with an identity never accepts another one.
+//! - A node with an empty disk never bootstraps a cluster with a node that already belongs to
 //!   one.
 
 use std::sync::{Arc, Mutex};
@@ -57,10 +57,7 @@ pub enum BootstrapError {
         "the response of cluster {cluster} cannot be decoded; check that all its nodes run this \
          version"
     )]
-    InvalidResponse {
-        /// The cluster.
-        cluster: String,
-    },
+    InvalidResponse { cluster: String },
     /// All addresses that this node was given lead to itself.
     #[error("{url} is this node itself; set {option} to the URL of another node")]
     SelfReference {
@@ -814,7 +811,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn identity_from_the_bootstrap_node_is_persisted_fo1_fo2() {
+    async fn identity_from_the_bootstrap_node_is_persisted() {
         let node = waiting(7);
         let foreign = send(&node, join(8, NAMES, 2)).await.unwrap_err();
         assert!(foreign.detail.contains("expects its bootstrap node at"), "{}", foreign.detail);
@@ -828,7 +825,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn persisted_identity_is_never_replaced_fo2() {
+    async fn persisted_identity_is_never_replaced() {
         let node = waiting(7);
         send(&node, join(7, NAMES, 2)).await.unwrap();
         let kept = on_disk(&node);

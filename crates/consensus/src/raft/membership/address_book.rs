@@ -6,7 +6,7 @@
 //! New addresses are only in memory: after a start, a node learns them again.
 //!
 //! # Invariants
-//! - AD1 An address in a newer membership replaces an address that was seen before.
+//! - An address in a newer membership replaces an address that was seen before.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seen_address_counts_until_a_newer_membership_changes_it_ad1() {
+    fn a_seen_address_counts_until_a_newer_membership_changes_it() {
         let (addresses, two) = (AddressBook::default(), RaftId::new(2));
         assert_eq!(addresses.resolve(two), None);
         assert!(addresses.record_observed(two, &url(7)));

@@ -63,7 +63,6 @@ impl MembershipCache {
         self.quorum_set(membership).members
     }
 
-    /// The status of this node.
     pub(crate) fn node_status(&self, metrics: &RaftMetrics<TypeConfig>) -> Status {
         let members = self.members(&metrics.membership_config);
         let role = match metrics.state {

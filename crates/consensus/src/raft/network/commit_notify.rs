@@ -7,9 +7,9 @@
 //! and the next writes would wait for it.
 //!
 //! # Invariants
-//! - NO1 A follower learns of a commit at most [`COALESCE_DELAY`] later than without this module,
+//! - A follower learns of a commit at most [`COALESCE_DELAY`] later than without this module,
 //!   as far as the runtime's clock can measure it.
-//! - NO2 Only a message without entries is dropped, and only if the next message says everything
+//! - Only a message without entries is dropped, and only if the next message says everything
 //!   that it said.
 
 use std::pin::pin;
@@ -99,14 +99,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn notification_is_piggybacked_on_the_next_entries_no2() {
+    async fn notification_is_piggybacked_on_the_next_entries() {
         let messages = [message(4, 5, 4), message(5, 5, 5), message(5, 7, 5), message(7, 7, 7)];
         let sent = sent(stream::iter(messages)).await;
         assert_eq!(sent, ["4+1 4 after 0", "5+2 5 after 0", "7+0 7 after 0"]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn lone_notification_is_sent_after_the_delay_no1() {
+    async fn lone_notification_is_sent_after_the_delay() {
         let (to, mut from) = mpsc::unbounded_channel();
         let messages = stream::poll_fn(move |context| from.poll_recv(context));
         let feed = async move {
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn notification_is_not_dropped_for_another_position_no2() {
+    async fn notification_is_not_dropped_for_another_position() {
         let sent = sent(stream::iter([message(8, 9, 5), message(9, 9, 5), message(3, 4, 5)])).await;
         assert_eq!(sent, ["8+1 5 after 0", "9+0 5 after 0", "3+1 5 after 0"]);
     }

@@ -5,12 +5,12 @@
 //! `network` pauses after each message for the time that this module returns.
 //!
 //! # Invariants
-//! - PA1 A follower is slowed down only if it is far behind the commit index, and only while
+//! - A follower is slowed down only if it is far behind the commit index, and only while
 //!   entries are committed without it. If nothing is committed, all writes may be waiting for this
 //!   follower.
-//! - PA2 A follower that is slowed down still catches up: it gets at least [`CATCH_UP_RATIO_MIN`]
+//! - A follower that is slowed down still catches up: it gets at least [`CATCH_UP_RATIO_MIN`]
 //!   times as many entries as are committed in the same time, pauses included.
-//! - PA3 All pauses of one snapshot take at most [`SNAPSHOT_PAUSES_MAX`].
+//! - All pauses of one snapshot take at most [`SNAPSHOT_PAUSES_MAX`].
 
 use std::time::Duration;
 
@@ -87,7 +87,7 @@ mod tests {
     const ELAPSED: Duration = Duration::from_millis(8);
 
     #[test]
-    fn a_follower_that_is_far_behind_and_catches_up_is_slowed_down_pa1_pa2() {
+    fn a_follower_that_is_far_behind_and_catches_up_is_slowed_down() {
         let mut pacing = CatchUpPacing::default();
         let mut after =
             |last, committed| pacing.delay_after_entries(last, 1024, committed, ELAPSED);
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_slowed_down_only_under_load_and_not_for_ever_pa1_pa3() {
+    fn a_snapshot_is_slowed_down_only_under_load_and_not_for_ever() {
         let mut pacing = SnapshotPacing::default();
         let mut sum = Duration::ZERO;
         for part in 0..1_000 {

@@ -4,7 +4,7 @@
 //! - A file with its final name is complete, synced and verified.
 //! - An older snapshot is removed only after the newer one is durable under its final name.
 //! - A received snapshot gets its final name only after it was decoded or verified.
-//! - SF4 Before [`SnapshotStore::open`] returns, the name of the snapshot that it found is durable.
+//! - Before [`SnapshotStore::open`] returns, the name of the snapshot that it found is durable.
 //!   The process that renamed the file may have exited before it synced the directory, and from now
 //!   on the log that the snapshot covers may be purged.
 //!
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_that_a_start_finds_survives_a_power_loss_sf4() {
+    fn a_snapshot_that_a_start_finds_survives_a_power_loss() {
         let dir = Path::new("/data");
         let open = |disk: &MemDisk| SnapshotStore::open(Arc::new(disk.clone()), dir, u64::MAX);
         let found = |disk: &MemDisk| open(disk).unwrap().1.map(|(meta, _)| meta);

@@ -2,12 +2,12 @@
 //! installation.
 //!
 //! # Invariants
-//! - IN1 Received chunks are not sent again while the leader sends the same snapshot. The response
+//! - Received chunks are not sent again while the leader sends the same snapshot. The response
 //!   says where to continue. This is so for a new leader too, if its snapshot has the same
 //!   bytes. If not, the checksum is wrong, and the snapshot is sent again.
-//! - IN2 There is one incoming snapshot at a time. When another one starts, the decoding of the
+//! - There is one incoming snapshot at a time. When another one starts, the decoding of the
 //!   previous one soon ends, and its file is removed.
-//! - IN3 Every message gets a response within [`INSTALL_WAIT_MAX`] plus the time that the disk
+//! - Every message gets a response within [`INSTALL_WAIT_MAX`] plus the time that the disk
 //!   needs.
 
 use std::io;
@@ -223,7 +223,7 @@ impl Installation {
     }
 
     /// The response to the sender: the snapshot is installed, its installation has failed, or it is
-    /// still being decoded (IN3).
+    /// still being decoded.
     pub(crate) async fn wait_for_response(&self) -> Result<ChunkResponse, Refusal> {
         let mut outcome = self.outcome.subscribe();
         let end = tokio::time::timeout(INSTALL_WAIT_MAX, outcome.wait_for(Option::is_some)).await;
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn restarted_sender_learns_where_to_resume_in1() {
+    fn restarted_sender_learns_where_to_resume() {
         let disk = MemDisk::new();
         let incoming = incoming(&disk);
         assert_eq!(next_offset(&incoming, &chunk(1, 9, 0, b"0123")), Some(4));
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn another_snapshot_ends_the_decoding_of_the_previous_one_and_removes_its_file_in2() {
+    fn another_snapshot_ends_the_decoding_of_the_previous_one_and_removes_its_file() {
         let disk = MemDisk::new();
         let incoming = incoming(&disk);
         next_offset(&incoming, &chunk(1, 9, 0, b"0123"));

@@ -1,10 +1,10 @@
 //! Sends a snapshot to a follower that lacks entries which are no longer in the log.
 //!
 //! # Invariants
-//! - OU1 After the first response, a message without a response is sent again, but not the whole
+//! - After the first response, a message without a response is sent again, but not the whole
 //!   snapshot. If the follower never responds, the attempt ends at once, so that nothing is kept
 //!   for a follower that is down.
-//! - OU2 Without progress, the pauses between two messages grow. After [`STALL_TIMEOUT`] without
+//! - Without progress, the pauses between two messages grow. After [`STALL_TIMEOUT`] without
 //!   progress the attempt ends, and openraft starts the next one with the newest snapshot.
 //! - While a snapshot is being sent, the log keeps the entries after it (`disk_space`).
 
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_the_unacknowledged_chunk_is_resent_ou1() {
+    async fn only_the_unacknowledged_chunk_is_resent() {
         let requests = Arc::new(Mutex::new(Vec::new()));
         let (recorded, mut turn) = (requests.clone(), 0);
         let (sent, _) = send(move |chunk| {
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn stalled_sender_backs_off_and_gives_up_ou2() {
+    async fn stalled_sender_backs_off_and_gives_up() {
         type Behaviour = fn(&SnapshotChunk) -> Result<ChunkResponse, PeerError>;
         let stuck: [Behaviour; 4] = [
             |_| Ok(ChunkResponse::Next(0)),

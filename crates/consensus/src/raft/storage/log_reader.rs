@@ -19,7 +19,6 @@ use crate::status::Role;
 /// An entry of the log, decoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Its position.
     pub position: Position,
     /// Its content.
     pub kind: EntryKind,

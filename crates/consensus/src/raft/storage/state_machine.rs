@@ -11,11 +11,11 @@
 //!   node that skipped it would have other data than the others.
 //! - The content of a snapshot is fixed at once (`StateView` is an O(1) clone). It is encoded
 //!   later, on another thread.
-//! - SM4 An entry that does not follow the last applied one stops the node: entries are missing.
-//! - SM5 After a long snapshot, the next one waits until so much was applied that it is worth its
+//! - An entry that does not follow the last applied one stops the node: entries are missing.
+//! - After a long snapshot, the next one waits until so much was applied that it is worth its
 //!   cost. So a node writes mostly the data of its clients. If the disk has too little space, the
 //!   wait ends.
-//! - SM6 Entries that were in the log below an installed snapshot are never shown. They may be
+//! - Entries that were in the log below an installed snapshot are never shown. They may be
 //!   entries of a deposed leader that were never committed.
 
 use std::io;
@@ -50,7 +50,7 @@ const APPLY_BURST: u32 = 256;
 const HEAVY_COST: u64 = 8192;
 /// No entry changes more keys.
 const COST_MAX: u64 = 1 << 20;
-/// After a snapshot that is shorter than this, the next one does not wait (SM5).
+/// After a snapshot that is shorter than this, the next one does not wait.
 const SMALL_SNAPSHOT_BYTES: u64 = 8 << 20;
 /// After a longer snapshot, the next one waits until the applied entries are this many times its
 /// keys, or the applied bytes this many times its size.
@@ -139,7 +139,7 @@ impl SinceSnapshot {
 /// What to do with an entry that does not follow the last applied one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum GapPolicy {
-    /// Stop: entries are missing (SM4).
+    /// Stop: entries are missing.
     Refused,
     /// Apply it: openraft's test suite leaves gaps between its entries.
     #[cfg(test)]
@@ -182,7 +182,7 @@ impl Shared {
 struct AppliedMeta {
     log_id: Option<LogId>,
     membership: StoredMembership,
-    /// From this index on, the log has the entries that were committed (SM6).
+    /// From this index on, the log has the entries that were committed.
     visible_from: Index,
 }
 
@@ -219,7 +219,7 @@ impl StateMachine {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Accepts gaps between entries, for openraft's test suite (SM4).
+    /// Accepts gaps between entries, for openraft's test suite.
     #[cfg(test)]
     pub(super) fn tolerating_gaps(mut self) -> Self {
         if let Some(shared) = Arc::get_mut(&mut self.shared) {
@@ -330,7 +330,7 @@ impl StateMachine {
             && at.index != applied.index.next()
         {
             let why = format!(
-                "SM4: entry {} does not follow the last applied entry {}",
+                "entry {} does not follow the last applied entry {}",
                 at.index, applied.index
             );
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
@@ -593,7 +593,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_long_snapshot_the_next_one_waits_until_it_is_worth_its_cost_sm5() {
+    fn after_a_long_snapshot_the_next_one_waits_until_it_is_worth_its_cost() {
         let until_due = |keys, length, entry| entries_until_due(keys, length, entry, u64::MAX);
         assert_eq!(until_due(0, 0, 300), 100_000, "the first one does not wait");
         assert_eq!(until_due(1_000, MIB, 300), 100_000, "nor after a short one");

@@ -157,7 +157,7 @@ fn readable_end(log: &LogStorage, machine: &StateMachine, from: u64) -> Result<u
 }
 
 #[tokio::test]
-async fn uncommitted_entries_below_an_installed_snapshot_are_never_read_sm6() {
+async fn uncommitted_entries_below_an_installed_snapshot_are_never_read() {
     let (disk, dir) = (Arc::new(MemDisk::new()), Path::new("/data"));
     let (thread, mut log, mut machine) = store(disk.clone(), dir);
     log.blocking_append((0..=5).map(blank)).await.unwrap();

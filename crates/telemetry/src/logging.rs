@@ -6,8 +6,8 @@
 //!
 //! # Invariants
 //! - An event costs only its formatting and a short lock, never a write.
-//! - G2 At most [`QUEUE_BYTES`] of lines wait in the queue. Every lost line is counted.
-//! - G3 Dropping the guard waits until all lines are written, but at most for [`FLUSH_TIMEOUT`].
+//! - At most [`QUEUE_BYTES`] of lines wait in the queue. Every lost line is counted.
+//! - Dropping the guard waits until all lines are written, but at most for [`FLUSH_TIMEOUT`].
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal, Write};
@@ -37,7 +37,7 @@ pub const QUEUE_BYTES: usize = 2 << 20;
 /// How long the guard waits for the last lines to be written.
 pub const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why the diagnostics could not start.
+/// Why the log output could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum DiagnosticsError {
     #[error("log_level must be a level or a filter, found {found:?}")]
@@ -46,13 +46,13 @@ pub enum DiagnosticsError {
         #[source]
         source: tracing_subscriber::filter::ParseError,
     },
-    #[error("cannot start the thread for diagnostics")]
+    #[error("cannot start the thread for the log output")]
     Thread(#[source] io::Error),
-    #[error("the diagnostics of this process are already started")]
+    #[error("the log output of this process has already started")]
     AlreadyStarted(#[source] tracing::subscriber::SetGlobalDefaultError),
 }
 
-/// Starts the diagnostics of the process on standard error. Every line contains the name `node`;
+/// Starts the log output of the process on standard error. Every line contains the name `node`;
 /// use `None` if the process runs several nodes. `traces` receives the spans of requests. Keep the
 /// guard until the process exits.
 ///
@@ -127,8 +127,8 @@ fn fmt_layer(
     })
 }
 
-/// When dropped, waits until the last lines are written (G3).
-#[must_use = "dropping the guard ends the diagnostics"]
+/// When dropped, waits until the last lines are written.
+#[must_use = "dropping the guard ends the log output"]
 pub struct FlushGuard(Arc<Queue>);
 
 impl FlushGuard {
@@ -149,7 +149,7 @@ impl FlushGuard {
             waiting.lock().closed = true;
             waiting.changed.notify_all();
         };
-        let thread = std::thread::Builder::new().name("diagnostics".to_owned()).spawn(write);
+        let thread = std::thread::Builder::new().name("logging".to_owned()).spawn(write);
         thread.map_err(DiagnosticsError::Thread)?;
         Ok(Self(queue))
     }
@@ -181,7 +181,7 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until the waiting lines are written. After the deadline they are lost (G3).
+    /// Waits until the waiting lines are written. After the deadline they are lost.
     fn close(&self) {
         let mut state = self.lock();
         state.closing = true;
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_for_a_stuck_reader_are_dropped_and_counted_and_nobody_waits_g2() {
+    fn lines_for_a_stuck_reader_are_dropped_and_counted_and_nobody_waits() {
         let metrics = Metrics::new();
         let (release, stuck) = std::sync::mpsc::channel();
         let guard = FlushGuard::start(BlockedWriter(stuck), &metrics).unwrap();

@@ -1,27 +1,11 @@
-//! Names of headers and paths that several files use.
+//! The headers that several files use.
 
 use axum::http::HeaderName;
 use bitacora_telemetry::traces;
 
-/// Path prefix of all keys.
-pub(crate) const KV_PREFIX: &str = "/v1/kv/";
-
-/// Path prefix of etcd's API.
-pub(crate) const ETCD_PREFIX: &str = "/v3/";
 /// The media type of gRPC. Clients may add the format of the messages.
 pub(crate) const GRPC_CONTENT_TYPE: &str = "application/grpc";
 
-/// Path prefix of the leases.
-pub(crate) const LEASES_PREFIX: &str = "/v1/leases/";
-
-/// Path prefix of the locks.
-pub(crate) const LOCKS_PREFIX: &str = "/v1/locks/";
-
-/// The path at which the leader takes the writes of other nodes.
-pub(crate) const PROPOSE_PATH: &str = "/propose";
-
-/// Path prefix of the writes with an id.
-pub(crate) const WRITES_PREFIX: &str = "/v1/writes/";
 /// The id that a client gives to a write, so that it can send the write again.
 pub(crate) const IDEMPOTENCY_KEY_HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 
