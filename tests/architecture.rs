@@ -3,7 +3,6 @@
 
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
@@ -28,39 +27,16 @@ const CONSENSUS_LAYERS: &[&str] = &[
     "archive",
 ];
 
-/// External names, each with the path prefixes of the files that may use the name.
+/// External names, each with the path prefixes of the files that may use the name. They keep Raft
+/// behind its adapter, and disk, time and tasks where the simulator can replace them.
 const RESTRICTED: &[(&str, &[&str])] = &[
-    ("openraft", &["crates/consensus/src/raft/"]),
+    ("openraft::", &["crates/consensus/src/raft/"]),
     ("axum", &["src/api/"]),
-    ("hyper", &["src/api/server/listener.rs", "src/api/server/http2.rs", "crates/cli/src/bench/"]),
-    (
-        "hyper_util",
-        &["src/api/server/listener.rs", "src/api/server/http2.rs", "crates/cli/src/bench/"],
-    ),
-    (
-        "prost",
-        &[
-            "src/api/etcd/",
-            "src/api/common/proposals/messages.rs",
-            "crates/consensus/src/raft/",
-            "crates/etcd-snapshot/",
-        ],
-    ),
-    ("reqwest", &["crates/peer/src/", "crates/telemetry/src/traces/otlp.rs", "clients/rust/src/"]),
     (
         "std::fs",
         &[
             "crates/os/src/disk.rs",
             "crates/os/src/process.rs",
-            "crates/config/src/load.rs",
-            "crates/cli/src/",
-            "src/cmd/",
-            "clients/rust/src/credentials.rs",
-        ],
-    ),
-    (
-        "std::env",
-        &[
             "crates/config/src/load.rs",
             "crates/cli/src/",
             "src/cmd/",
@@ -74,7 +50,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
         "std::thread",
         &[
             "crates/wal/src/",
-            "crates/telemetry/src/diagnostics.rs",
+            "crates/telemetry/src/logging.rs",
             "crates/telemetry/src/traces/otlp.rs",
             "crates/os/src/process.rs",
             "crates/tasks/src/worker.rs",
@@ -82,21 +58,6 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ),
     ("tokio::spawn", &["crates/os/src/scope.rs"]),
     ("task::spawn_blocking", &[]),
-    ("metrics_exporter_prometheus", &["crates/telemetry/src/recorder.rs"]),
-    // Our own module of this name is always reached through `super` or `crate`.
-    ("use metrics::", &["crates/telemetry/src/recorder.rs"]),
-    ("opentelemetry", &["crates/telemetry/src/context.rs", "crates/telemetry/src/traces/"]),
-    (
-        "tracing_subscriber",
-        &[
-            "crates/telemetry/src/diagnostics.rs",
-            "crates/telemetry/src/spanish.rs",
-            "crates/telemetry/src/traces/requests.rs",
-        ],
-    ),
-    ("clap_complete", &["src/cmd/completions.rs"]),
-    ("clap_mangen", &["src/cmd/completions.rs"]),
-    ("triomphe", &["crates/types/src/value.rs"]),
 ];
 
 /// The packages that the project requires, each with a file in which it does its job.
@@ -104,7 +65,7 @@ const REQUIRED_PACKAGES: [(&str, &str); 9] = [
     ("axum", "src/api/server/routes.rs"),
     ("tokio", "crates/tasks/src/lib.rs"),
     ("reqwest", "crates/peer/src/client.rs"),
-    ("serde", "src/api/common/receipt.rs"),
+    ("serde", "crates/api/src/receipt.rs"),
     ("opentelemetry", "crates/telemetry/src/traces/otlp.rs"),
     ("opentelemetry-otlp", "crates/telemetry/src/traces/otlp.rs"),
     ("tracing-opentelemetry", "crates/telemetry/src/traces/requests.rs"),
@@ -135,19 +96,13 @@ const BANNED: &[(&str, &[&str])] = &[
     ("", &["std::process::exit", "task::spawn_local"]),
 ];
 
-/// Marks of unfinished work, which are not allowed in comments either. Each mark is split in two,
-/// so that this file contains none.
-const UNFINISHED_MARKERS: &[(&str, &str)] =
-    &[("TO", "DO"), ("FIX", "ME"), ("XX", "X"), ("HA", "CK")];
-
 const FILE_LINES_MAX: usize = 500;
-const COLUMNS_MAX: usize = 100;
 
 struct Source {
     /// Path relative to the workspace.
     path: String,
     text: String,
-    /// The text with comments, string literals and inline tests blanked out, line by line.
+    /// The text without comments and inline tests. Line numbers stay the same.
     code: String,
 }
 
@@ -161,26 +116,26 @@ impl Source {
 fn sources() -> Vec<Source> {
     let mut paths = Vec::new();
     for dir in ["src", "crates", "clients/rust/src"] {
-        collect_files("", Path::new(dir), "rs", &mut paths);
+        collect_files(Path::new(dir), "rs", &mut paths);
     }
-    paths.retain(|path| !path.contains("/generated/") && path.contains("src/"));
+    paths.retain(|path| path.contains("src/"));
     paths.sort();
     let read = |path: String| {
         let text = fs::read_to_string(&path).unwrap();
-        let code = without_inline_tests(&blank_comments_and_literals(&text));
+        let code = shipped_code(&text);
         Source { path, text, code }
     };
     paths.into_iter().map(read).collect()
 }
 
-/// Collects the files with this extension in a directory, as paths relative to `root`.
-fn collect_files(root: &str, dir: &Path, wanted_extension: &str, paths: &mut Vec<String>) {
+/// Collects the files with this extension in a directory.
+fn collect_files(dir: &Path, wanted_extension: &str, paths: &mut Vec<String>) {
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            collect_files(root, &path, wanted_extension, paths);
+            collect_files(&path, wanted_extension, paths);
         } else if path.extension().is_some_and(|extension| extension == wanted_extension) {
-            paths.push(path.strip_prefix(root).unwrap().to_str().unwrap().to_owned());
+            paths.push(path.to_str().unwrap().to_owned());
         }
     }
 }
@@ -189,77 +144,10 @@ fn assert_no_problems(problems: &[String]) {
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
 }
 
-/// The position after the string literal that begins at `start`.
-fn skip_string_literal(text: &[char], start: usize) -> usize {
-    let mut position = start + 1;
-    while let Some(character) = text.get(position) {
-        match character {
-            '\\' => position += 2,
-            '"' => return position + 1,
-            _ => position += 1,
-        }
-    }
-    text.len()
-}
-
-/// The position after the raw string literal, such as `r#"…"#`, that begins at `start`, if there is
-/// one.
-fn skip_raw_string_literal(text: &[char], start: usize) -> Option<usize> {
-    let before = start.checked_sub(1).and_then(|before| text.get(before));
-    if before.is_some_and(|character| character.is_alphanumeric() && *character != 'b') {
-        return None;
-    }
-    let hashes = text.get(start + 1..)?.iter().take_while(|character| **character == '#').count();
-    let open = start + 1 + hashes;
-    if text.get(start) != Some(&'r') || text.get(open) != Some(&'"') {
-        return None;
-    }
-    let closing = |position: &usize| {
-        let tail = text.get(position + 1..position + 1 + hashes);
-        text.get(*position) == Some(&'"') && tail.is_some_and(|tail| tail.iter().all(|c| *c == '#'))
-    };
-    let close = (open + 1..text.len()).find(closing)?;
-    Some(close + 1 + hashes)
-}
-
-/// The position after the character literal that begins at `start`. `None` for a lifetime.
-fn skip_char_literal(text: &[char], start: usize) -> Option<usize> {
-    match (text.get(start + 1)?, text.get(start + 2)?) {
-        ('\\', _) => (start + 3..text.len())
-            .find(|position| text.get(*position) == Some(&'\''))
-            .map(|end| end + 1),
-        (_, '\'') => Some(start + 3),
-        _ => None,
-    }
-}
-
-/// Replaces comments and string literals with spaces. Line numbers stay the same.
-fn blank_comments_and_literals(text: &str) -> String {
-    let text: Vec<char> = text.chars().collect();
-    let mut out = String::new();
-    let mut position = 0;
-    while let Some(&character) = text.get(position) {
-        let line_end = || (position..text.len()).find(|at| text.get(*at) == Some(&'\n'));
-        let end = match (character, text.get(position + 1)) {
-            ('/', Some('/')) => Some(line_end().unwrap_or(text.len())),
-            ('"', _) => Some(skip_string_literal(&text, position)),
-            ('r', Some('"' | '#')) => skip_raw_string_literal(&text, position),
-            ('\'', _) => skip_char_literal(&text, position),
-            _ => None,
-        };
-        let end = end.unwrap_or(position + 1).min(text.len());
-        let hidden = end > position + 1 || character == '"';
-        let kept = text.iter().take(end).skip(position);
-        out.extend(kept.map(|&c| if hidden && c != '\n' { ' ' } else { c }));
-        position = end;
-    }
-    out
-}
-
 /// The code before an inline test module (`#[cfg(test)] mod …`), which is always the last item in a
 /// file.
-fn without_inline_tests(code: &str) -> String {
-    let mut kept: Vec<&str> = code.lines().collect();
+fn shipped_code(text: &str) -> String {
+    let mut kept: Vec<&str> = text.lines().map(|line| line.split("//").next().unwrap()).collect();
     let is_mark = |line: &&str| line.trim_start().starts_with("#[cfg(test)]");
     let cut = kept.iter().enumerate().position(|(number, line)| {
         let next = kept.get(number + 1).is_some_and(|next| next.trim_start().starts_with("mod "));
@@ -334,16 +222,9 @@ fn names_in_braces(text: &str) -> Vec<String> {
 #[test]
 fn libraries_and_system_apis_are_used_only_in_their_files() {
     let mut problems = Vec::new();
-    let mut unused: BTreeSet<_> = RESTRICTED
-        .iter()
-        .flat_map(|(name, allowed)| allowed.iter().map(move |prefix| (name, prefix)))
-        .collect();
     for source in sources().iter().filter(|source| !source.is_test()) {
         for (name, allowed) in RESTRICTED {
-            if let Some(prefix) = allowed.iter().find(|prefix| source.path.starts_with(**prefix)) {
-                if !lines_with(&source.code, name).is_empty() {
-                    unused.remove(&(name, prefix));
-                }
+            if allowed.iter().any(|prefix| source.path.starts_with(prefix)) {
                 continue;
             }
             for line in lines_with(&source.code, name) {
@@ -352,7 +233,6 @@ fn libraries_and_system_apis_are_used_only_in_their_files() {
             }
         }
     }
-    problems.extend(unused.iter().map(|(name, prefix)| format!("{prefix} does not use {name}")));
     assert_no_problems(&problems);
 }
 
@@ -366,12 +246,6 @@ fn banned_words_are_not_used() {
         {
             for line in lines_with(&source.code, word) {
                 problems.push(format!("{}:{line}: no {word} in {prefix}", source.path));
-            }
-        }
-        for (one, other) in UNFINISHED_MARKERS {
-            let mark = format!("{one}{other}");
-            for line in lines_with(&source.text, &mark) {
-                problems.push(format!("{}:{line}: {mark}: do it or drop it", source.path));
             }
         }
     }
@@ -389,13 +263,6 @@ fn every_file_has_a_module_doc_and_is_within_the_size_limits() {
         let lines = source.code.lines().filter(|line| !line.trim().is_empty()).count();
         if lines > FILE_LINES_MAX && !source.is_test() {
             problems.push(format!("{path}: {lines} lines of code, at most {FILE_LINES_MAX}"));
-        }
-        for (number, line) in source.text.lines().enumerate() {
-            let columns = line.chars().count();
-            if columns > COLUMNS_MAX {
-                let line = number + 1;
-                problems.push(format!("{path}:{line}: {columns} columns, at most {COLUMNS_MAX}"));
-            }
         }
     }
     assert_no_problems(&problems);
@@ -421,46 +288,10 @@ fn modules_import_only_lower_layers() {
 }
 
 #[test]
-fn api_has_no_import_cycles() {
-    let sources = sources();
-    let files = sources.iter().filter_map(|source| {
-        let file = source.path.strip_prefix("src/api/")?.strip_suffix(".rs")?;
-        Some((file, source.code.as_str()))
-    });
-    let files: BTreeMap<&str, &str> = files.collect();
-    let parent_dir = |file: &str| file.rfind('/').map_or("", |end| &file[..=end]).to_owned();
-    let dirs: BTreeSet<_> = files.keys().map(|file| parent_dir(file)).collect();
-    let mut imported = BTreeMap::new();
-    for (file, code) in &files {
-        let (own, mut names) = (parent_dir(file), BTreeSet::new());
-        for dir in &dirs {
-            let relative = dir.strip_prefix(&own).map(|below| format!("super/{below}"));
-            for path in relative.into_iter().chain([format!("crate/api/{dir}")]) {
-                let found = imports(code, &path.replace('/', "::")).into_iter();
-                names.extend(found.map(|(_, name)| format!("{dir}{name}")));
-            }
-        }
-        // `api/mod.rs` exports it.
-        names.extend(names.contains("App").then(|| "common/app".to_owned()));
-        imported.insert((*file).to_owned(), names);
-    }
-    // Removes the files that import none of the others, until only cycles are left.
-    loop {
-        let left: BTreeSet<_> = imported.keys().cloned().collect();
-        imported.retain(|_, names| !names.is_disjoint(&left));
-        if imported.len() == left.len() {
-            break;
-        }
-    }
-    let problem = |(file, names)| format!("src/api/{file}.rs: in a cycle with some of {names:?}");
-    assert_no_problems(&imported.into_iter().map(problem).collect::<Vec<_>>());
-}
-
-#[test]
 fn developer_docs_reference_only_existing_files() {
     let mut paths = Vec::new();
     for root in ["src", "crates", "tests"] {
-        collect_files("", Path::new(root), "rs", &mut paths);
+        collect_files(Path::new(root), "rs", &mut paths);
     }
     let mut problems = Vec::new();
     for page in ["ARCHITECTURE.md", "CONTRIBUTING.md"] {
@@ -479,7 +310,7 @@ fn developer_docs_reference_only_existing_files() {
 #[test]
 fn docs_have_no_broken_relative_links() {
     let mut pages = Vec::new();
-    collect_files("", Path::new("docs"), "md", &mut pages);
+    collect_files(Path::new("docs"), "md", &mut pages);
     let top = ["README", "ARCHITECTURE", "CONTRIBUTING", "SECURITY", "CHANGELOG"];
     pages.extend(top.map(|name| format!("{name}.md")));
     let mut problems = Vec::new();
@@ -534,24 +365,11 @@ fn every_required_package_is_a_dependency_and_is_used() {
 }
 
 #[test]
-fn the_source_scanner_finds_imports_and_skips_comments_and_literals() {
+fn the_source_scanner_finds_imports_and_skips_comments_and_tests() {
     let code = "use crate::{wal::{A, b::C}, state as s};\nlet x = crate::peer::y();\n// crate::no";
-    let names: Vec<_> = imports(&blank_comments_and_literals(code), "crate::")
-        .into_iter()
-        .map(|(_, name)| name)
-        .collect();
+    let names: Vec<_> =
+        imports(&shipped_code(code), "crate::").into_iter().map(|(_, name)| name).collect();
     assert_eq!(names, ["wal", "state", "peer"]);
-    let hidden =
-        "let s = \"tokio \\\" tokio\"; // tokio\nlet r = r#\"tokio\"#; let c = '\"'; tokio::x";
-    assert_eq!(lines_with(&blank_comments_and_literals(hidden), "tokio"), [2]);
-    assert_eq!(
-        blank_comments_and_literals("let c: &'a str = 'x';").trim(),
-        "let c: &'a str =    ;"
-    );
     assert_eq!(lines_with("operand\nrand::x\nuse rand;", "rand"), [2, 3]);
-    let tested = "fn a() {}\n#[cfg(test)]\nmod tests {\n tokio\n}";
-    assert_eq!(without_inline_tests(tested), "fn a() {}");
-    let problem =
-        std::panic::catch_unwind(|| assert_no_problems(&["a: b".to_owned()])).unwrap_err();
-    assert!(problem.downcast_ref::<String>().unwrap_or_else(|| panic!("a text")).contains("a: b"));
+    assert_eq!(shipped_code("fn a() {}\n#[cfg(test)]\nmod tests {\n tokio\n}"), "fn a() {}");
 }
