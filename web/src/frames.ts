@@ -100,12 +100,16 @@ function next(before: Frame | undefined, response: Activities, own?: Write): Fra
         quorum,
         faultTolerance: faultTolerance(leader, voters, quorum),
         isPartitioned:
-            Boolean(leader) && !nodes.some((it) => it.name === response.served_by && it.isFollowing),
+            Boolean(leader) &&
+            !nodes.some((it) => it.name === response.served_by && it.isFollowing),
         entriesPerSecond: entriesPerSecond(before?.leader, leader),
         ...pickAnimation(before, nodes, own),
         events: [],
     };
-    return { ...frame, events: events(before ?? { ...frame, isOffline: true, servedBy: '' }, frame) };
+    return {
+        ...frame,
+        events: events(before ?? { ...frame, isOffline: true, servedBy: '' }, frame),
+    };
 }
 
 function faultTolerance(leader: Node | undefined, voters: Node[], quorum: number) {
@@ -182,7 +186,11 @@ function events(before: Frame, now: Frame) {
         }
         if (!node.activity && (old.activity || before.isOffline)) {
             found.push(() => t(`${name} does not respond`, `${name} no responde`));
-        } else if (node.activity && !old.activity && (!before.isOffline || name === before.servedBy)) {
+        } else if (
+            node.activity &&
+            !old.activity &&
+            (!before.isOffline || name === before.servedBy)
+        ) {
             found.push(() => t(`${name} is back`, `${name} ha vuelto`));
         }
         const [had, has] = [activeFaults(old), activeFaults(node)];

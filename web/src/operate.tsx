@@ -32,7 +32,9 @@ const severities = () => ({
 /** Merges identical notes of several nodes. */
 function mergeNotes(findings: Finding[]) {
     const like = (one: Finding) =>
-        findings.filter((it) => it === one || (it.severity === 'note' && it.message === one.message));
+        findings.filter(
+            (it) => it === one || (it.severity === 'note' && it.message === one.message),
+        );
     const nodes = (one: Finding) =>
         one.node &&
         like(one)

@@ -15,7 +15,7 @@ class NotApplied(Error):
 
 
 class NotAllowed(NotApplied):
-    """The token lacks a right, or `code` is `unauthenticated`: it is missing, expired or revoked."""
+    """The token lacks a right, or is missing, expired or revoked (`unauthenticated`)."""
 
 
 class Conflict(NotApplied):

@@ -161,7 +161,9 @@ def test_a_refusal_counts_only_if_no_earlier_attempt_may_be_done(run: Run) -> No
 
 
 def test_what_a_token_does_not_allow_is_not_tried_again(run: Run) -> None:
-    ended = response(401, code="unauthenticated", outcome="not_applied", detail="the token has ended")
+    ended = response(
+        401, code="unauthenticated", outcome="not_applied", detail="the token has ended"
+    )
     with pytest.raises(NotAllowed, match="has ended") as refused:
         run(Cluster(URLS, 10).delete("k"), lambda _: ended)
     assert (refused.value.code, len(run.requests)) == ("unauthenticated", 1)

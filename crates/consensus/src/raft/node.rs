@@ -18,7 +18,6 @@ use bitacora_state::{StateHash, StateView};
 use bitacora_telemetry::TraceContext;
 use bitacora_types::{Index, Position, RaftId, Term};
 use bytes::Bytes;
-use futures_util::StreamExt;
 use openraft::RaftMetrics;
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::WatchReceiver;

@@ -534,17 +534,6 @@ spec:
             description: "An older copy of the data was restored, or the disk or the memory is faulty. First check with bitacora doctor whether the node votes again. Then check the machine."
             runbook: docs/runbooks/BitacoraEntriesLost.md
 
-        - alert: BitacoraApplyBehindCommit
-          expr: |
-            bitacora_raft_commit_index{job="bitacora"} - bitacora_raft_applied_index{job="bitacora"} > 5000
-          for: 5m
-          labels:
-            severity: warning
-          annotations:
-            summary: "Node {{ $labels.instance }} has {{ $value }} committed entries that are not applied yet."
-            description: "The node commits entries faster than it applies them. On the leader, writes wait. On a follower, stale reads return older data. First check the CPU of this node."
-            runbook: docs/runbooks/BitacoraApplyBehindCommit.md
-
         # One or two failures of send or install are normal: the leader sends a snapshot again if a
         # follower disconnects.
         - alert: BitacoraSnapshotFailing
@@ -643,15 +632,3 @@ spec:
             summary: "Cluster {{ $labels.cluster }} has no backup from the last day."
             description: "If a majority of the disks is lost, so are the writes since the last backup. First check the option backup_dir, or the job that takes backups."
             runbook: docs/runbooks/BitacoraBackupOld.md
-
-        - alert: BitacoraDiagnosticsLost
-          expr: |
-            increase(bitacora_log_lines_dropped_total{job="bitacora"}[10m]) > 0
-              or increase(bitacora_trace_spans_dropped_total{job="bitacora"}[10m]) > 0
-          for: 10m
-          labels:
-            severity: info
-          annotations:
-            summary: "Node {{ $labels.instance }} drops log lines or trace spans."
-            description: "Clients are not affected, but logs or traces are incomplete. First check whether the consumer of stderr and the trace collector are fast enough."
-            runbook: docs/runbooks/BitacoraDiagnosticsLost.md
