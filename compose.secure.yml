@@ -1,5 +1,5 @@
 # On top of docker-compose.yml: clients need TLS and a token. First create the two files below: see
-# docs/docker.md.
+# docs/guides/docker.md.
 
 x-secure: &secure
   environment: { BITACORA_INSECURE: "" }

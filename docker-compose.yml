@@ -1,5 +1,5 @@
 # Three nodes and their monitoring: `docker compose up`.
-# docs/docker.md lists the services and things to try. All ports are published on 127.0.0.1 only,
+# docs/guides/docker.md lists the services and things to try. All ports are published on 127.0.0.1 only,
 # because no service requires a password. To change a port or the sampling rate, set its variable.
 # With compose.secure.yml, the nodes require TLS and tokens from their clients.
 
@@ -17,7 +17,7 @@ x-node: &node
   tmpfs: [ "/tmp:size=16m" ]
   cap_drop: [ ALL ]
   security_opt: [ "no-new-privileges:true" ]
-  # A node sizes itself by this limit (docs/limits.md).
+  # A node sizes itself by this limit (docs/reference/limits.md).
   mem_limit: 512m
   pids_limit: 1024
   logging: &logging
@@ -42,7 +42,7 @@ x-node-environment: &node-environment
   BITACORA_INSECURE: "${BITACORA_INSECURE:-clients}"
   # Allows fault injection: run `bitacora fault disconnect leader` and watch the dashboards. This is
   # safe here, because the ports are local and the data is for tests. Do not set it on a node with
-  # important data: docs/faults.md.
+  # important data: docs/guides/faults.md.
   BITACORA_ENABLE_FAULTS: "true"
   BITACORA_BACKUP_DIR: /var/backups/bitacora
   BITACORA_BACKUPS_KEPT: "3"

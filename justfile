@@ -75,7 +75,7 @@ demo *ARGS:
 bench *ARGS:
     cargo run --release -- bench {{ARGS}}
 
-# Compares the speed with etcd, NATS JetStream and Redis on this machine: docs/performance.md.
+# Compares the speed with etcd, NATS JetStream and Redis on this machine: docs/reference/performance.md.
 peers *ARGS:
     benches/peers/run {{ARGS}}
 

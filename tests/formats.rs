@@ -1,7 +1,7 @@
 //! The data format: golden files and round trips.
 //!
 //! If the encoding differs from a golden file, the change breaks all existing logs
-//! and snapshots, and needs a new `Format` (docs/formats.md).
+//! and snapshots, and needs a new `Format` (docs/internals/formats.md).
 //! `UPDATE_GENERATED=1 cargo test --test formats` writes golden files that do not exist yet.
 
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a test stops at the first surprise")]

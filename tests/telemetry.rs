@@ -21,7 +21,7 @@ const LIVEZ: EndpointInfo =
 
 #[test]
 fn the_reference_is_generated_from_the_metrics_table() {
-    let (path, content) = ("docs/metrics.md", metrics::reference_markdown());
+    let (path, content) = ("docs/reference/metrics.md", metrics::reference_markdown());
     if std::env::var_os("UPDATE_GENERATED").is_some() {
         std::fs::write(path, &content).unwrap();
     }

@@ -1,5 +1,5 @@
 # Restores a backup to the volume of pod 0 of a new cluster, in a namespace where no node runs yet:
-# docs/kubernetes.md. Use the same image, storage class and volume size as in your overlay.
+# docs/guides/kubernetes.md. Use the same image, storage class and volume size as in your overlay.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

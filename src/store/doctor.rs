@@ -252,12 +252,12 @@ fn recovery_advice(cluster: &str, members: &[MemberReport]) -> String {
         (report.lost_entries.is_none() && !report.fenced, report.applied_index)
     });
     let Some((MemberReport { member, .. }, _)) = newest else {
-        return "restore your last backup, as docs/backup.md describes".into();
+        return "restore your last backup, as docs/guides/backup.md describes".into();
     };
     format!(
         "save the data of {name}: `bitacora backup state.bitacora --stale --url {}`. The last \
          writes may be missing. With systemd or Kubernetes, continue with \
-         docs/backup.md#restore. Otherwise stop all nodes, and run `bitacora restore \
+         docs/guides/backup.md#restore. Otherwise stop all nodes, and run `bitacora restore \
          state.bitacora --node-id {name} --advertise {} --data-dir restored/{name}` on its host",
         member.client_url,
         member.url,

@@ -23,9 +23,9 @@ pub const fn is_definitive_status(status: u16) -> bool {
     matches!(status, 200..300 | 404 | 409 | 412 | 422)
 }
 
-/// Defines the error codes of the API: HTTP status, word and title. `docs/api.md` lists them. A
-/// refusal before the log needs a status that is not definitive ([`is_definitive_status`]), such as
-/// 503.
+/// Defines the error codes of the API: HTTP status, word and title. `docs/reference/api.md` lists
+/// them. A refusal before the log needs a status that is not definitive ([`is_definitive_status`]),
+/// such as 503.
 macro_rules! error_codes {
     ($($code:ident = $status:literal $word:literal $title:literal;)+) => {
         /// An error code of the API.

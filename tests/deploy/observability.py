@@ -21,11 +21,11 @@ RECORDED = re.compile(r"(?<![A-Za-z0-9_:])[a-z_]+:bitacora_[a-z0-9_]+:[a-z0-9_]+
 
 
 class Metrics:
-    """The metrics that docs/metrics.md lists."""
+    """The metrics that docs/reference/metrics.md lists."""
 
     def __init__(self, path=None):
         self.path = pathlib.Path(
-            path or os.environ.get("BITACORA_METRICS_MD", ROOT / "docs/metrics.md")
+            path or os.environ.get("BITACORA_METRICS_MD", ROOT / "docs/reference/metrics.md")
         )
         self.kinds, self.labels, self.values, self.bounds = {}, {}, {}, {}
         for line in self.path.read_text().splitlines():

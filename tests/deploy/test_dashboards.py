@@ -230,10 +230,10 @@ def test_provisioning_matches_the_prometheus_config():
     "path",
     [
         *sorted(observability.RUNBOOKS.glob("*.md")),
-        ROOT / "docs/observability.md",
+        ROOT / "docs/guides/observability.md",
         ROOT / "README.md",
-        ROOT / "docs/api.md",
-        ROOT / "docs/configuration.md",
+        ROOT / "docs/reference/api.md",
+        ROOT / "docs/reference/configuration.md",
         *sorted((ROOT / "grafana/provisioning").glob("*/*.yml")),
     ],
     ids=lambda path: str(path.relative_to(ROOT)),

@@ -87,7 +87,7 @@ class Schemas:
 
 def options():
     """The environment variables for the binary's options."""
-    text = (ROOT / "docs/configuration.md").read_text()
+    text = (ROOT / "docs/reference/configuration.md").read_text()
     return {f"BITACORA_{name.upper()}" for name in re.findall(r"^\| `(\w+)` \|", text, re.M)}
 
 
@@ -101,7 +101,7 @@ def check_variables(documents):
     env = kustomized.environment(documents, "bitacora-0")
     for name, value in env.items():
         if name.startswith("BITACORA_"):
-            assert name in known, "not an option in docs/configuration.md"
+            assert name in known, "not an option in docs/reference/configuration.md"
         elif name.startswith("OTEL_"):
             assert reads(name, traces), f"{name} is not read by bitacora"
         else:
@@ -235,7 +235,7 @@ def check_pod(documents):
     assert not set(command) & {"add", "remove", "replace", "promote"}, (
         "preStop changes the members: a hook cannot distinguish a restart from a scale-down"
     )
-    text = (ROOT / "docs/configuration.md").read_text()
+    text = (ROOT / "docs/reference/configuration.md").read_text()
     drain = int(re.search(r'^\| `drain_timeout` \| `"(\d+)s"`', text, re.M)[1])
     hook = sum(
         kustomized.seconds(command[command.index(one) + 1]) for one in ("--timeout", "--linger")
@@ -279,12 +279,12 @@ def check_volumes(documents):
             wanted[ca["name"]].add(ca["key"])
             wanted[token["name"]] = {token["key"]}
             assert endpoint["scheme"] == "https", "the monitor does not use TLS"
-    text = (ROOT / "docs/kubernetes.md").read_text().replace("\\\n", " ")
+    text = (ROOT / "docs/guides/kubernetes.md").read_text().replace("\\\n", " ")
     for name, keys in wanted.items():
         command = re.search(rf"create secret generic {name} (.*)", text)
         assert (
             command and set(re.findall(r"--from-(?:file|literal)=([\w.]+)", command[1])) >= keys
-        ), f"docs/kubernetes.md does not create the secret {name} with {', '.join(sorted(keys))}"
+        ), f"docs/guides/kubernetes.md does not create the secret {name} with {', '.join(sorted(keys))}"
 
 
 def check_authentication(overlay, documents):

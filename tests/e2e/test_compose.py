@@ -833,7 +833,7 @@ def test_no_write_is_lost_when_the_leader_is_stopped_or_partitioned(stack):
 # The last test: it leaves the stack with TLS.
 @pytest.mark.usefixtures("written_key")
 def test_secure_stack_requires_tls_and_tokens(stack, tmp_path):
-    """Follows docs/docker.md: creates two files, and adds compose.secure.yml."""
+    """Follows docs/guides/docker.md: creates two files, and adds compose.secure.yml."""
     ca = stack.output("node1", "secret", "ca")
     token = stack.output("node1", "token", "create", "prometheus", "--metrics")
     for variable, text in (("BITACORA_CA_FILE", ca), ("PROMETHEUS_TOKEN_FILE", token)):

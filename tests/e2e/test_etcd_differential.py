@@ -254,7 +254,7 @@ def has_write(txn):
 
 
 def is_listed_refusal(method, request, result):
-    """Whether bitacora has refused a call for a reason that docs/etcd.md lists as a difference."""
+    """Whether bitacora has refused a call for a reason that docs/reference/etcd.md lists as a difference."""
     error = result[1] if isinstance(result, tuple) else (result or {}).get("cancel_reason", "")
     is_bad_revision = method == "KV/Txn" and has_write(request) and "required revision" in error
     has_open_range = "'range_end': b'\\x00'" in repr(request)

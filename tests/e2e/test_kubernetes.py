@@ -1,6 +1,6 @@
 """Runs bitacora under a real Kubernetes, as its datastore, and on it. Needs root.
 
-On Kubernetes, the tests run the commands of docs/kubernetes.md, while a pod writes through the
+On Kubernetes, the tests run the commands of docs/guides/kubernetes.md, while a pod writes through the
 service without retries. They share one installation.
 """
 
@@ -17,7 +17,7 @@ import pytest
 import kube
 from cluster import ROOT
 
-GUIDE = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/kubernetes.md").read_text(), re.S)
+GUIDE = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/guides/kubernetes.md").read_text(), re.S)
 OBJECTS, OBJECTS_PER_STEP = 2000, 250
 IMAGE = {"repository": "bitacora", "tag": "dev", "digest": ""}
 # Small enough for three machines that share one host.
@@ -36,7 +36,7 @@ done
 
 
 def guide(words):
-    """The only block of commands in docs/kubernetes.md that has these words."""
+    """The only block of commands in docs/guides/kubernetes.md that has these words."""
     (block,) = (block for block in GUIDE if words in block)
     return block
 

@@ -1,4 +1,4 @@
-"""Runs the commands of the tour (README.md, docs/tour.md) and of the Spanish guide on real nodes.
+"""Runs the commands of the tour (README.md, docs/guides/tour.md) and of the Spanish guide on real nodes.
 
 Reads the ```sh blocks between `<!-- tour: begin -->` and `<!-- tour: end -->`. Runs all lines in
 one bash, one line at a time, with other ports in place of 5000 to 5003. The tour fails if a line
@@ -199,7 +199,7 @@ def base_port():
 
 def test_readme_and_tour(tmp_path, base_port):
     with Up(tmp_path, base_port) as cluster:
-        follow(["README.md", "docs/tour.md"], base_port, tmp_path, cluster)
+        follow(["README.md", "docs/guides/tour.md"], base_port, tmp_path, cluster)
 
 
 def test_spanish_guide(tmp_path, base_port):

@@ -20,7 +20,7 @@ const WRITES_BETWEEN_FAULTS: u64 = 500;
 const KEEP_ALL: [&str; 2] = ["--log-keep-bytes", "1000000000"];
 /// Timeouts of several seconds: a faster change of leadership did not wait for them.
 const LONG_TIMEOUTS: [&str; 4] = ["--election-timeout-min", "4s", "--election-timeout-max", "8s"];
-/// The timers for quiet machines in docs/configuration.md.
+/// The timers for quiet machines in docs/reference/configuration.md.
 const TUNED_TIMEOUTS: [&str; 6] = [
     "--heartbeat-interval",
     "20ms",

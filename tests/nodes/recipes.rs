@@ -1,4 +1,5 @@
-//! Runs the shell commands of docs/recipes.md. The tests of the Python client run its functions.
+//! Runs the shell commands of docs/guides/recipes.md. The tests of the Python client run its
+//! functions.
 
 use crate::support;
 
@@ -7,7 +8,7 @@ use support::http::get;
 use support::process::{Process, command};
 use support::{BITACORA, WAIT_TIMEOUT};
 
-const RECIPES_DOC: &str = include_str!("../../docs/recipes.md");
+const RECIPES_DOC: &str = include_str!("../../docs/guides/recipes.md");
 
 struct Recipes {
     cluster: Cluster,

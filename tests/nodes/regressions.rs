@@ -33,7 +33,7 @@ fn index(receipt: &Response) -> u64 {
 }
 
 /// Builds the metadata of a snapshot up to this term and index, with three voters.
-/// `docs/formats.md` describes the format.
+/// `docs/internals/formats.md` describes the format.
 fn snapshot_meta((term, index): (u64, u64)) -> Vec<u8> {
     let mut meta = vec![1, 1];
     meta.extend(term.to_le_bytes());

@@ -22,7 +22,7 @@ import bitacora_kv
 from bitacora_kv import Client, Conflict, Unknown
 
 PAGE = (Path(__file__).parents[1] / "README.md").read_text()
-RECIPES = (Path(__file__).parents[3] / "docs" / "recipes.md").read_text()
+RECIPES = (Path(__file__).parents[3] / "docs" / "guides" / "recipes.md").read_text()
 BLOCKS = re.findall(r"^```python\n(.*?)^```", PAGE + RECIPES, re.MULTILINE | re.DOTALL)
 QUEUE = "".join(block for block in BLOCKS if re.search("def (work|tolerate_failure)", block))
 

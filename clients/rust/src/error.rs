@@ -60,7 +60,7 @@ pub enum Error {
     /// The connection failed after the request may have been sent.
     #[error("{}", format_connection_lost(url, reason, *kind))]
     ConnectionLost { url: String, reason: String, kind: RequestKind },
-    /// A successful response does not have the format that docs/api.md describes.
+    /// A successful response does not have the format that docs/reference/api.md describes.
     #[error("{url} sent a response that this version of bitacora does not understand: {reason}")]
     InvalidResponse { url: String, reason: String },
     /// Nothing was sent, because the request or a URL is invalid.

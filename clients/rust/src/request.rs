@@ -14,7 +14,7 @@ const EVERYTHING_RESERVED: AsciiSet =
 /// The same, but keeps the slashes of a path.
 const ALL_BUT_SLASH: AsciiSet = EVERYTHING_RESERVED.remove(b'/');
 
-/// A request to the HTTP API, which `docs/api.md` describes.
+/// A request to the HTTP API, which `docs/reference/api.md` describes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
     /// The method.

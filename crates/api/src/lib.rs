@@ -1,5 +1,5 @@
 //! The JSON documents of the HTTP API, for the server, the CLI and the Rust client. The schemas of
-//! `GET /openapi.json` are derived from them, and `docs/api.md` explains them.
+//! `GET /openapi.json` are derived from them, and `docs/reference/api.md` explains them.
 //!
 //! Responses are parsed leniently, so that a program works with a cluster of another version: a
 //! missing field has its default, an unknown one is ignored, and roles and kinds are strings. An

@@ -1,4 +1,4 @@
-//! `bitacora export`, and the format of an export, which `docs/formats.md` describes.
+//! `bitacora export`, and the format of an export, which `docs/internals/formats.md` describes.
 
 use std::io::{self, IsTerminal};
 

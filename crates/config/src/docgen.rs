@@ -1,4 +1,4 @@
-//! Generates `bitacora.example.toml` and the option table in `docs/configuration.md`.
+//! Generates `bitacora.example.toml` and the option table in `docs/reference/configuration.md`.
 
 use std::fmt::Write as _;
 
@@ -20,7 +20,7 @@ pub fn example_toml() -> String {
     out
 }
 
-/// The rows of the table of options in `docs/configuration.md`.
+/// The rows of the table of options in `docs/reference/configuration.md`.
 pub fn markdown_table() -> String {
     let mut out = String::new();
     for row in OPTIONS {

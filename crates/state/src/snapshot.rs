@@ -2,7 +2,7 @@
 //!
 //! `consensus` stores and sends snapshots, and puts its own data into `extra`. The encoder returns
 //! chunks and the decoder reads a stream, so that a large snapshot is never in memory as a whole.
-//! `docs/formats.md` specifies the bytes.
+//! `docs/internals/formats.md` specifies the bytes.
 //!
 //! # Invariants
 //! - Numbers are little endian. Equal states with equal changes and equal `extra` have equal

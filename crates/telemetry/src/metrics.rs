@@ -1,5 +1,5 @@
 //! The table of all metrics: field, kind, labels, name and help text. One macro generates the typed
-//! handles from it, and `docs/metrics.md`.
+//! handles from it, and `docs/reference/metrics.md`.
 //!
 //! # Invariants
 //! - Every name begins with `bitacora_`, or with `process_` for the standard metrics of a
@@ -385,7 +385,7 @@ impl FollowerMetrics {
     }
 }
 
-/// The content of `docs/metrics.md`.
+/// The content of `docs/reference/metrics.md`.
 pub fn reference_markdown() -> String {
     let mut out = String::from(
         "# Metrics\n\n\

@@ -1,7 +1,7 @@
 //! The bytes of a segment: header block, batches and records, with their checksums.
 //!
 //! This module does no I/O. All numbers are little-endian. The section "Log segments" of
-//! `docs/formats.md` describes the same format; the golden file is
+//! `docs/internals/formats.md` describes the same format; the golden file is
 //! `tests/data/formats/segment.bin`.
 //!
 //! ```text

@@ -1,4 +1,4 @@
-# docs/kubernetes.md has the commands. values-dev.yaml and values-prod.yaml are examples.
+# docs/guides/kubernetes.md has the commands. values-dev.yaml and values-prod.yaml are examples.
 
 image:
   # There is no public image. Build it from the Dockerfile and push it to your registry.
@@ -17,13 +17,13 @@ replicaCount: 3
 # release contains it. Empty, for tests: the nodes need the option BITACORA_INSECURE=all.
 existingSecret: bitacora
 
-# Environment variables of all nodes (docs/configuration.md). A change replaces the pods one by one.
+# Environment variables of all nodes (docs/reference/configuration.md). A change replaces the pods one by one.
 options:
   BITACORA_LOG_FORMAT: json
   BITACORA_LOG_LEVEL: info
 
 # Set no CPU limit: a throttled leader looks like a failed one. A node sizes itself by the memory
-# limit: keys and values may take a quarter of it (docs/limits.md).
+# limit: keys and values may take a quarter of it (docs/reference/limits.md).
 resources:
   requests:
     cpu: 250m

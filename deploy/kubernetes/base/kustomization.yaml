@@ -1,4 +1,4 @@
-# Three nodes and everything that they need. docs/kubernetes.md explains the choices.
+# Three nodes and everything that they need. docs/guides/kubernetes.md explains the choices.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 
@@ -14,7 +14,7 @@ resources:
   - poddisruptionbudget.yaml
   - networkpolicy.yaml
 
-# Node options (docs/configuration.md) that are the same for all nodes. A change renames the
+# Node options (docs/reference/configuration.md) that are the same for all nodes. A change renames the
 # ConfigMap, so Kubernetes replaces the pods one by one.
 configMapGenerator:
   - name: bitacora

@@ -9,7 +9,7 @@ metadata:
     app.kubernetes.io/component: node
 spec:
   serviceName: bitacora-peers
-  # To change the number: docs/kubernetes.md. After you reduce it, run `bitacora cluster remove`.
+  # To change the number: docs/guides/kubernetes.md. After you reduce it, run `bitacora cluster remove`.
   replicas: 3
   # Starts all pods at once. The initial members bootstrap the cluster together, and none is ready
   # before that.
@@ -197,7 +197,7 @@ spec:
               mountPath: /etc/bitacora
               readOnly: true
       volumes:
-        # Created manually (docs/kubernetes.md), so that no repository contains it. If it changes,
+        # Created manually (docs/guides/kubernetes.md), so that no repository contains it. If it changes,
         # the nodes need no restart.
         - name: secret
           secret:

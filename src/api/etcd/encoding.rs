@@ -129,7 +129,7 @@ fn from_json<T: Message>(body: &[u8]) -> Result<T, ApiError> {
     let mut json = serde_json::from_slice(body).map_err(invalid)?;
     remove_nulls(&mut json);
     serde_json::from_value(json).map_err(|error| {
-        invalid(format_args!("{error}; see docs/etcd.md, and send bytes as base64"))
+        invalid(format_args!("{error}; see docs/reference/etcd.md, and send bytes as base64"))
     })
 }
 

@@ -421,7 +421,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     post("/v3/auth/authenticate", Public, etcd::handle, "Checks a token")
         .optional_body(&[(JSON, "EtcdRequest")])
         .responses(ETCD_RESPONSES),
-    post("/v3/{call}", Authenticated, etcd::handle, "etcd's API as JSON: docs/etcd.md")
+    post("/v3/{call}", Authenticated, etcd::handle, "etcd's API as JSON: docs/reference/etcd.md")
         .query(etcd::PARAMS)
         .optional_body(&[(JSON, "EtcdRequest")])
         .responses(ETCD_RESPONSES)

@@ -2,7 +2,7 @@
 //!
 //! Several clients of etcd send nothing there, or the list of all their endpoints. etcd ignores the
 //! field, but the library h2 refuses such a request and has no option for it. So this module
-//! changes the bytes before h2 reads them: `docs/adr/0026-any-authority.md`.
+//! changes the bytes before h2 reads them: `docs/adr/0026-invalid-h2-authority.md`.
 //!
 //! Formats: RFC 9113 for frames, RFC 7541 for fields.
 //!

@@ -17,7 +17,8 @@ use crate::api::http::params::{Param, ParamKind, TRACEPARENT};
 use crate::store::ErrorCode;
 
 const PROBLEM: RequestBodySpec = ("application/problem+json", "Problem");
-const API_DESCRIPTION: &str = "A replicated key-value store and log. docs/api.md explains the API. \
+const API_DESCRIPTION: &str = "A replicated key-value store and log. \
+    docs/reference/api.md explains the API. \
                                `HEAD` is served like `GET`, without a body. Invalid HTTP gets \
                                status 400, 414 or 431 without a body.";
 

@@ -118,7 +118,7 @@ impl ClusterPlan {
     ) -> Result<Self, CliError> {
         if extra_args.iter().any(|argument| argument.starts_with("--cluster-secret-file")) {
             let why = "the nodes of `up` have no secret, because only this machine reaches them. \
-                       Start each node with `bitacora serve`: docs/security.md";
+                       Start each node with `bitacora serve`: docs/guides/security.md";
             return Err(CliError::Usage(why.to_owned()));
         }
         if dir.join(identity::FILE_NAME).exists() {

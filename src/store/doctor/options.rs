@@ -1,5 +1,5 @@
-//! Findings about options that should be the same on every node. `docs/configuration.md` says which
-//! options may differ.
+//! Findings about options that should be the same on every node. `docs/reference/configuration.md`
+//! says which options may differ.
 
 use bitacora_api::Options;
 

@@ -1,4 +1,4 @@
-//! The lines of the journal. `docs/formats.md` describes them.
+//! The lines of the journal. `docs/internals/formats.md` describes them.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,7 +1,7 @@
 //! Turns actions into requests, and responses into outcomes.
 //!
-//! A response that docs/api.md does not define proves nothing: the outcome of a write is then
-//! unknown.
+//! A response that docs/reference/api.md does not define proves nothing: the outcome of a write is
+//! then unknown.
 
 use bitacora_client::tools::{RawResponse, key_path};
 use bitacora_client::{Method, Request, TransportError};

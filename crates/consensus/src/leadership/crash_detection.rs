@@ -10,7 +10,7 @@
 //!
 //! This is safe: a candidate still needs the votes of a majority, and its log is still compared.
 //! The lease only protects a live leader from needless elections, and no read relies on it
-//! (docs/adr/0011-a-dead-process-is-missed-at-once.md).
+//! (docs/adr/0011-leader-crash-detection.md).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! The binary format of entries, votes and memberships, for the log, the network and snapshots.
-//! `docs/formats.md` describes it. `messages` has the format of messages between nodes.
+//! `docs/internals/formats.md` describes it. `messages` has the format of messages between nodes.
 //! Every item starts with a version byte. Numbers are little endian. Decoding checks every
 //! length before it reads, refuses bytes that are left over, and never panics.
 

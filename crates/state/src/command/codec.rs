@@ -1,7 +1,7 @@
 //! Encodes and decodes a [`Proposal`], as it is stored in the log and sent between nodes.
 //!
 //! The encoding is written by hand, so that an update of a library cannot change it.
-//! `docs/formats.md` specifies the bytes.
+//! `docs/internals/formats.md` specifies the bytes.
 //!
 //! # Invariants
 //! - All numbers are little endian. `decode(encode(p)) == p`. Equal proposals have equal bytes.

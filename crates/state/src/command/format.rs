@@ -56,7 +56,7 @@ pub enum UnsupportedFormat {
     /// Older than [`Format::OLDEST`].
     #[error(
         "the format of a development build before 0.1.0, which this release cannot read. Use the \
-         build that wrote it, and copy the keys to a new cluster (docs/formats.md)"
+         build that wrote it, and copy the keys to a new cluster (docs/internals/formats.md)"
     )]
     TooOld,
     /// Newer than [`Format::NEWEST`].

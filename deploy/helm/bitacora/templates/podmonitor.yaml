@@ -31,7 +31,7 @@ spec:
             name: {{ .Values.existingSecret }}
             key: ca.pem
         {{- end }}
-      # Created manually, after the cluster has started: docs/kubernetes.md.
+      # Created manually, after the cluster has started: docs/guides/kubernetes.md.
       authorization:
         credentials:
           name: {{ .Values.monitoring.existingSecret }}
@@ -41,7 +41,7 @@ spec:
       # (timeInterval).
       interval: 10s
       scrapeTimeout: 5s
-      # The labels that rules and dashboards use: docs/observability.md.
+      # The labels that rules and dashboards use: docs/guides/observability.md.
       relabelings:
         - targetLabel: job
           replacement: bitacora

@@ -8,7 +8,7 @@ metadata:
     {{- include "bitacora.labels" (list . "node") | nindent 4 }}
 spec:
   serviceName: {{ $name }}-peers
-  # To change the number: docs/kubernetes.md. After you reduce it, run `bitacora cluster remove`.
+  # To change the number: docs/guides/kubernetes.md. After you reduce it, run `bitacora cluster remove`.
   replicas: {{ .Values.replicaCount }}
   # Starts all pods at once. The initial members bootstrap the cluster together, and none is ready
   # before that.
@@ -189,7 +189,7 @@ spec:
       volumes:
       {{- end }}
         {{- if .Values.existingSecret }}
-        # Created manually (docs/kubernetes.md), so that no repository contains it. If it changes,
+        # Created manually (docs/guides/kubernetes.md), so that no repository contains it. If it changes,
         # the nodes need no restart.
         - name: secret
           secret:

@@ -10,7 +10,7 @@ metadata:
 spec:
   $patch: replace
   serviceName: bitacora-peers
-  # To change the number: docs/kubernetes.md. After you reduce it, run `bitacora cluster remove`.
+  # To change the number: docs/guides/kubernetes.md. After you reduce it, run `bitacora cluster remove`.
   replicas: 3
   # Starts all pods at once. The initial members bootstrap the cluster together, and none is ready
   # before that.

@@ -28,7 +28,7 @@ spec:
           secret:
             name: bitacora
             key: ca.pem
-      # Created manually, after the cluster has started: docs/kubernetes.md.
+      # Created manually, after the cluster has started: docs/guides/kubernetes.md.
       authorization:
         credentials:
           name: bitacora-metrics
@@ -37,7 +37,7 @@ spec:
       # (timeInterval).
       interval: 10s
       scrapeTimeout: 5s
-      # The labels that rules and dashboards use: docs/observability.md.
+      # The labels that rules and dashboards use: docs/guides/observability.md.
       relabelings:
         - targetLabel: job
           replacement: bitacora

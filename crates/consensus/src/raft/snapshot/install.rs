@@ -144,7 +144,7 @@ impl Raft {
 
     /// Removes entries that no leader will ever commit: those that are before the end of the
     /// snapshot and of a later term, and all after them. openraft would keep them
-    /// (docs/openraft.md).
+    /// (docs/internals/openraft.md).
     async fn truncate_uncommitted(
         &self,
         vote: Vote,

@@ -1,4 +1,4 @@
-//! The encoding of tokens. `docs/formats.md` specifies the bytes.
+//! The encoding of tokens. `docs/internals/formats.md` specifies the bytes.
 
 use bitacora_types::{Prefix, Rights, TokenId};
 use bytes::{BufMut, BytesMut};
