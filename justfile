@@ -43,7 +43,7 @@ python *ARGS:
 ci:
     .ci/run
 
-# Runs the slow tests, or only some jobs (`--list` names them). At most 105 minutes. Needs root.
+# Runs the slow tests, or only some jobs (`--list` names them). Needs root.
 nightly *JOBS:
     .ci/night {{JOBS}}
 
@@ -82,10 +82,6 @@ peers *ARGS:
 # Tests millions of keys, large values, idle connections, log readers, snapshots: ten minutes.
 scale *ARGS:
     benches/scale/run {{ARGS}}
-
-# Measures each part of a write. `--save-baseline main` saves a run, `--baseline main` compares.
-micro *ARGS:
-    CARGO_TARGET_DIR="$PWD/target/micro" cargo bench --manifest-path benches/micro/Cargo.toml -- {{ARGS}}
 
 # Builds the files of a release in target/assets. tests/e2e/test_release.py tests them, as root.
 dist:
