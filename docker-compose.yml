@@ -1,7 +1,7 @@
 # Three nodes and their monitoring: `docker compose up`.
 # docs/guides/docker.md lists the services and things to try. All ports are published on 127.0.0.1 only,
 # because no service requires a password. To change a port or the sampling rate, set its variable.
-# With compose.secure.yml, the nodes require TLS and tokens from their clients.
+# With deploy/compose/secure.yml, the nodes require TLS and tokens from their clients.
 
 x-node: &node
   image: &image "${BITACORA_IMAGE:-bitacora:dev}"

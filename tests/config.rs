@@ -57,7 +57,7 @@ const REFERENCE_PATH: &str = "docs/reference/configuration.md";
 
 #[test]
 fn the_example_and_the_reference_table_are_generated_from_the_options() {
-    assert_generated_file("bitacora.example.toml", &docgen::example_toml());
+    assert_generated_file("deploy/bitacora.example.toml", &docgen::example_toml());
     let page = std::fs::read_to_string(REFERENCE_PATH).unwrap();
     let head = "| option | default | value | meaning |\n|---|---|---|---|\n";
     let (before, rest) = page.split_once(head).unwrap();

@@ -16,7 +16,7 @@ for _ in $(seq 45); do
     sleep 1
 done
 
-# With compose.secure.yml.
+# With deploy/compose/secure.yml.
 scheme=http${SECURE:+s}
 options=${SECURE:+--cacert ca.pem --oauth2-bearer TOKEN }
 cat <<EOF

@@ -8,7 +8,7 @@ Checks that:
   cluster secret, alert rules and dashboards;
 - only `dev` lets clients in without a token.
 
-Then plants faults, and each must be found. tests/e2e/test_kubernetes.py tests running pods.
+tests/e2e/test_kubernetes.py tests running pods.
 """
 
 import functools

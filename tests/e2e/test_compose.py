@@ -3,7 +3,7 @@
 Builds the image and starts the stack with its own project name and ports. Writes, and checks that
 Prometheus, Alertmanager, Grafana and Jaeger show it. Stops the leader's container and starts it
 again. Disconnects the leader from the other nodes and connects it again. Then adds
-compose.secure.yml, so that clients need TLS and a token. Every wait has a condition and a time
+deploy/compose/secure.yml, so that clients need TLS and a token. Every wait has a condition and a time
 limit. After a failure, prints the logs of all containers. Removes everything at the end except the
 image, whose layers are the cache for the next run.
 
@@ -349,7 +349,7 @@ def draw(name=None, after_s=30):
     if not (directory := os.environ.get("BITACORA_COMPOSE_PICTURES")):
         return
     time.sleep(after_s)
-    command = [ROOT / "tools/dashboard-preview/shoot", PROMETHEUS, ROOT / directory]
+    command = [ROOT / "grafana/preview/shoot", PROMETHEUS, ROOT / directory]
     subprocess.check_call(command, env=os.environ | ({"FIRST_SCREEN": "overview"} if name else {}))
     if name:
         (ROOT / directory / "overview.png").rename(ROOT / directory / f"overview-{name}.png")
@@ -833,15 +833,15 @@ def test_no_write_is_lost_when_the_leader_is_stopped_or_partitioned(stack):
 # The last test: it leaves the stack with TLS.
 @pytest.mark.usefixtures("written_key")
 def test_secure_stack_requires_tls_and_tokens(stack, tmp_path):
-    """Follows docs/guides/docker.md: creates two files, and adds compose.secure.yml."""
+    """Follows docs/guides/docker.md: creates two files, and adds deploy/compose/secure.yml."""
     ca = stack.output("node1", "secret", "ca")
     token = stack.output("node1", "token", "create", "prometheus", "--metrics")
     for variable, text in (("BITACORA_CA_FILE", ca), ("PROMETHEUS_TOKEN_FILE", token)):
         stack.environment[variable] = f"{tmp_path}/{variable}"
         pathlib.Path(stack.environment[variable]).write_text(f"{text}\n")
-    stack.environment["COMPOSE_FILE"] = "docker-compose.yml:compose.secure.yml"
+    stack.environment["COMPOSE_FILE"] = "docker-compose.yml:deploy/compose/secure.yml"
     stack.compose("up", "-d", "--wait", timeout_s=START_TIMEOUT_S)
-    logging.info("up --wait with compose.secure.yml: everything is healthy again")
+    logging.info("up --wait with deploy/compose/secure.yml: everything is healthy again")
     retry(ELECTION_TIMEOUT_S, lambda: check_nodes(stack))
 
     trust, path = ssl.create_default_context(cadata=ca), "/v1/kv/compose"

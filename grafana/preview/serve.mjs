@@ -7,7 +7,7 @@ import { dirname, extname, join, normalize } from 'node:path';
 import { fileURLToPath, pathToFileURL } from 'node:url';
 
 const HERE = dirname(fileURLToPath(import.meta.url));
-export const DASHBOARDS = join(HERE, '../../grafana/dashboards');
+export const DASHBOARDS = join(HERE, '../dashboards');
 
 const TYPES = {
     '.html': 'text/html; charset=utf-8',
