@@ -5,7 +5,6 @@ use bitacora_admission::{Budget, Exhausted, Permit};
 use bitacora_state::command::Command;
 use bitacora_telemetry::TraceContext;
 use bitacora_telemetry::metrics::{WriteOp, WriteResult};
-use futures_util::TryFutureExt;
 use tokio::time::Instant;
 
 use super::error::ApiError;

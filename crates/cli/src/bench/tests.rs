@@ -11,7 +11,6 @@ use axum::middleware::map_response;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put};
 use clap::Parser;
-use futures_util::StreamExt;
 use serde_json::json;
 use tokio::net::TcpListener;
 
