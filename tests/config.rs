@@ -191,7 +191,7 @@ fn all_violations_are_reported_at_once_with_their_sources() {
         "BITACORA_LISTEN: expected an address and a port from 1 to 65535",
         "BITACORA_HEARTBEAT_INTERVAL and election_timeout_min (default): expected",
         "environment BITACORA_ELECTION_TIMEOUT_MAX: expected the minimum",
-        "BITACORA_MEMORY_MAX_BYTES: expected 0 or at least 67108864, found 67108863",
+        "BITACORA_MEMORY_MAX_BYTES: expected 0 or at least 64MiB, found 67108863 bytes",
         "a whole number of backups from 1 to 1000000, found \"0\"",
         "BITACORA_LOG_LEVEL: expected error, warn",
         "BITACORA_LOG_FORMAT: expected auto, json or text",
