@@ -29,7 +29,8 @@ struct MemberOrigin;
 /// The CORS layer for a request, if it comes from the web UI of a member. Marks such a request.
 pub(super) fn allow_member_origin(app: &App, request: &mut Request) -> Option<CorsLayer> {
     let origin = request.headers().get(header::ORIGIN)?.clone();
-    let url: NodeUrl = origin.to_str().ok()?.parse().ok()?;
+    // Another scheme is another origin, although it names the same node.
+    let url: NodeUrl = origin.to_str().ok().filter(|it| it.starts_with("http://"))?.parse().ok()?;
     // People type both names of this machine.
     let normalize = |url: &NodeUrl| url.authority().replacen("localhost:", "127.0.0.1:", 1);
     web_ui::member_origins(app).iter().find(|member| normalize(member) == normalize(&url))?;
