@@ -161,7 +161,7 @@ fn write_snapshot_seeds() {
     write_seed("snapshots", "backup-sealed", &unsealed);
     let identity = concat!(
         r#"{"version":7,"cluster_id":"07070707070707070707070707070707","node":"n","raft_id":1,"#,
-        r#""bootstrap_node":true,"has_log":false,"members":[{"raft_id":1,"name":"n","url":"http://a:1"}]}"#
+        r#""founder":true,"has_log":false,"members":[{"raft_id":1,"name":"n","url":"http://a:1"}]}"#
     );
     write_seed("snapshots", "identity", format!("\x04{identity}").as_bytes());
     write_seed("snapshots", "made", b"\x05\x03\x01a\x04\x02bc\x02\x01d\x01\x00\xe3\x01e");

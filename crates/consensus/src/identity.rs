@@ -104,7 +104,7 @@ struct IdentityFile {
     cluster_id: String,
     node: String,
     raft_id: u64,
-    #[serde(alias = "founder")]
+    #[serde(rename = "founder")]
     bootstrap_node: bool,
     has_log: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
