@@ -431,4 +431,12 @@ fn an_https_url_is_accepted_only_with_a_secret() {
     let flags = "--node-id node4 --join https://host1:5000";
     assert!(load(&parse_flags(flags), []).unwrap_err().to_string().contains("expected the secret"));
     load(&parse_flags(&format!("{flags} --cluster-secret-file s")), []).unwrap();
+    let flags = "--advertise-client https://db --cluster-secret-file s --insecure clients";
+    assert!(load(&parse_flags(flags), []).unwrap_err().to_string().contains("expected http://"));
+}
+
+#[test]
+fn a_segment_size_is_rounded_up_to_whole_blocks() {
+    let config = load(&parse_flags("--segment-size-bytes 1MB"), []).unwrap();
+    assert_eq!(config.log.segment_size_bytes, 245 * 4096);
 }

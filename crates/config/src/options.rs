@@ -97,7 +97,7 @@ impl OptionSpec {
             }
             Time(min, max, _) => {
                 let limits = limits(min, max, |ms| format_duration(Duration::from_millis(ms)));
-                format!("a duration (ms, s, m, h, d){limits}")
+                format!("a whole number with a unit (ms, s, m, h, d){limits}")
             }
             Text(_) | Switch(_) => self.value_name.to_owned(),
         }
@@ -211,7 +211,7 @@ pub const OPTIONS: &[OptionSpec] = &[
          silent leader alive. A shorter time replaces a hanging leader sooner; if it is too short, \
          a busy leader is replaced needlessly."),
     row("segment_size_bytes", "\"32MiB\"", "SIZE",
-        Size(64 << 10, 1 << 30, |draft, n| draft.log.segment_size_bytes = n),
+        Size(64 << 10, 1 << 30, |draft, n| draft.log.segment_size_bytes = n.next_multiple_of(4096)),
         "Size of a log segment. Segments are preallocated. A larger entry gets its own segment."),
     row("snapshot_entries", "100000", "entries",
         Number(1, u64::MAX, |draft, n| draft.log.snapshot_entries = n),

@@ -192,6 +192,12 @@ impl Validator {
             self.require(has_secret || !has_tls, &[name, "cluster_secret_file"], || {
                 "expected the secret of the cluster, because a URL begins with https://".to_owned()
             });
+            // Such a node tells its clients an http:// URL.
+            let is_plaintext = name == "advertise_client"
+                && matches!(insecure, InsecureMode::Clients | InsecureMode::All);
+            self.require(!(has_tls && is_plaintext), &[name, "insecure"], || {
+                "expected http://, because clients of an insecure node do not use TLS".to_owned()
+            });
         }
         let client_ca = self.draft.client_ca.take();
         self.require(has_secret || client_ca.is_none(), &["client_ca", "cluster_secret_file"], || {
