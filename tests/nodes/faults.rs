@@ -126,9 +126,12 @@ fn an_invalid_fault_is_refused_and_not_injected() {
     );
     assert_eq!(node.send(&put("/v1/faults", "{}")).expect_status(405).code(), "method_not_allowed");
     assert_eq!(active_faults(node), [""; 0]);
-    let (code, output) = fault(node, &["drop", "node1", "--percent", "200", "--for", "1h"]);
-    assert_eq!(code, 1, "{output}");
-    assert!(output.contains("percent: ") && output.contains("for: "), "{output}");
+    for (percent, duration, field) in [("200", "1s", "percent: "), ("20", "1h", "for: ")] {
+        let (code, output) =
+            fault(node, &["drop", "node1", "--percent", percent, "--for", duration]);
+        assert_eq!(code, 1, "{output}");
+        assert!(output.contains(field), "{output}");
+    }
     assert_eq!(fault(node, &["drop", "node7"]).0, 64);
     assert_eq!(fault(node, &["drop"]).0, 64);
 }
@@ -194,7 +197,7 @@ fn a_disconnected_follower_lags_forwards_nothing_and_is_healed_manually() {
     assert_eq!(node.send(&get("/v1/kv/k?consistency=stale")).status, 404);
     let (code, output) = fault(leader, &["heal", &node.name]);
     assert_eq!(code, 0, "{output}");
-    assert!(output.contains("ended: cut off"), "{output}");
+    assert!(output.contains("healed: cut off"), "{output}");
     cluster.wait_all_caught_up();
     assert_eq!(node.send(&get("/v1/kv/k?consistency=stale")).expect_status(200).text(), "v");
     assert!(fault(leader, &["list"]).1.contains(&format!("{}: no active fault", node.name)));

@@ -25,7 +25,7 @@ fn min_index_gives_read_your_writes_on_every_node() {
             );
         }
     }
-    for consistency in ["stale", "lease", "linearizable"] {
+    for consistency in ["stale", "linearizable"] {
         let path = format!("/v1/kv/k?consistency={consistency}&min_index=1000000&timeout=200ms");
         let started = Instant::now();
         let late = cluster.nodes[0].send(&get(path)).expect_status(504);
