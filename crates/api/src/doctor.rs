@@ -103,7 +103,7 @@ pub struct Finding {
 pub struct Report {
     /// Its name.
     pub node: String,
-    /// Its cluster; `None` if it belongs to none.
+    /// Its cluster; null if it belongs to none.
     pub cluster_id: Option<String>,
     /// What its disk has lost, as a sentence. Then it takes no part in the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -145,13 +145,13 @@ pub struct Report {
     pub disk_full: bool,
     /// Whether its keys and values have reached their limit.
     pub state_full: bool,
-    /// Its resident memory without the page cache; `None` on systems other than Linux.
+    /// Its resident memory without the page cache; null on systems other than Linux.
     pub memory_used_bytes: Option<u64>,
     /// Its memory limit.
     pub memory_max_bytes: u64,
     /// Why its last scheduled backup has failed, while it leads.
     pub backup_error: Option<String>,
-    /// How far back its history reaches; `None` if it has no changes.
+    /// How far back its history reaches; null if it has no changes.
     pub history_age_ms: Option<u64>,
     /// Whether memory limits that history.
     pub history_full: bool,
@@ -172,7 +172,7 @@ pub struct Report {
     pub runtime_lag_max_ms: Option<f64>,
     /// Options that other nodes depend on.
     pub options: Option<Options>,
-    /// Active faults, in words; `None` if fault injection is disabled.
+    /// Active faults, in words; null if fault injection is disabled.
     pub faults: Option<Vec<String>>,
     /// Its access control settings.
     #[serde(skip_serializing_if = "Option::is_none")]

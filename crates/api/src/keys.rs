@@ -82,7 +82,7 @@ pub struct KeyChange {
     pub op: String,
     /// The key before the change. Only in a history, and in a watch with `prev=true`.
     pub prev: Option<Item>,
-    /// Only in a history. A watch has the index and the time once, in its [`WatchEvent`].
+    /// Only in a history. A watch has the index and the time once, in its event.
     pub index: Option<u64>,
     pub time_ms: Option<u64>,
 }

@@ -156,8 +156,8 @@ pub struct ReadArgs {
     #[arg(long, value_enum)]
     consistency: Option<Consistency>,
     /// With --consistency stale: maximum staleness, e.g. 500ms. If the node may exceed it, the
-    /// leader serves the read
-    #[arg(long, value_name = "TIME")]
+    /// read becomes linearizable
+    #[arg(long, value_name = "DURATION")]
     max_staleness: Option<String>,
     /// Wait until the node has applied this index. Pass the index of a write to read that write on
     /// any node

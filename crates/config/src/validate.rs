@@ -193,8 +193,7 @@ impl Validator {
                 "expected the secret of the cluster, because a URL begins with https://".to_owned()
             });
             // Such a node tells its clients an http:// URL.
-            let is_plaintext = name == "advertise_client"
-                && matches!(insecure, InsecureMode::Clients | InsecureMode::All);
+            let is_plaintext = name == "advertise_client" && insecure != InsecureMode::Off;
             self.require(!(has_tls && is_plaintext), &[name, "insecure"], || {
                 "expected http://, because clients of an insecure node do not use TLS".to_owned()
             });

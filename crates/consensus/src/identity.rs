@@ -319,6 +319,11 @@ mod tests {
     }
 
     #[test]
+    fn the_file_keeps_the_field_name_that_earlier_releases_require() {
+        assert!(String::from_utf8_lossy(&encode(&identity()).unwrap()).contains("\"founder\""));
+    }
+
+    #[test]
     fn an_identity_in_new_directories_survives_a_power_loss() {
         let disk = MemDisk::new();
         let dir = Path::new("/made/data");
