@@ -143,9 +143,9 @@ mod tests {
             ],
         });
         let expected = "\
-NODE  URL            ROLE    TERM  COMMIT  APPLIED  LAG  LAST ACK  HISTORY  UPTIME  PID
-a     http://a:5000  leader  3     9       9        0    0 ms ago  10m      61s     7
-b     http://b:5000  silent  -     -       -        4    -         -        -       -
+NODE  URL            ROLE         TERM  COMMIT  APPLIED  LAG  LAST ACK  HISTORY  UPTIME  PID
+a     http://a:5000  leader       3     9       9        0    0 ms ago  10m      61s     7
+b     http://b:5000  unreachable  -     -       -        4    -         -        -       -
 
 warning: a leads in term 3, according to a
   warning   no node may fail

@@ -320,7 +320,7 @@ mod tests {
 
     #[test]
     fn the_file_keeps_the_field_name_that_earlier_releases_require() {
-        assert!(String::from_utf8_lossy(&encode(&identity()).unwrap()).contains("\"founder\""));
+        assert!(encode(&identity()).unwrap().contains("\"founder\""));
     }
 
     #[test]
