@@ -74,6 +74,7 @@ fn assert_serves_only_stale_reads(node: &Node, key: &str, value: &str) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_node_without_quorum_fails_within_the_timeout_and_recovers_with_its_peers() {
     for leader_stays in [true, false] {
         let mut cluster = Cluster::start_with_fast_elections();
@@ -211,6 +212,7 @@ fn every_node_serves_requests_and_redirects_to_the_leader_if_forwarding_is_off()
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn every_node_enforces_preconditions() {
     let cluster = Cluster::start_three();
     for node in &cluster.nodes {
@@ -323,6 +325,7 @@ fn the_log_has_every_entry_in_order_in_pages_and_tails() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_log_tail_resumes_on_another_node_without_gaps_or_duplicates() {
     let mut cluster = Cluster::start(3, &["--log-keep-bytes", "1000000000"]);
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
@@ -388,6 +391,7 @@ fn first_retained_index(node: &Node) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn the_configured_number_of_bytes_is_retained() {
     let flags = [
         "--snapshot-entries",
@@ -486,6 +490,7 @@ fn a_follower_behind_the_trimmed_log_gets_a_snapshot_while_writes_continue() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_wiped_follower_does_not_vote_until_it_has_rejoined() {
     let mut cluster = Cluster::start_with_fast_elections();
     let (leader, wiped) = (cluster.leader(), cluster.followers()[0]);
@@ -627,6 +632,7 @@ fn flip_bit_in(dir: &Path, text: &str) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_leader_that_must_replicate_a_corrupt_entry_exits_and_the_cluster_continues() {
     let mut cluster = Cluster::start(3, &support::cluster::LEAST_MEMORY);
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
@@ -662,6 +668,7 @@ fn a_leader_that_must_replicate_a_corrupt_entry_exits_and_the_cluster_continues(
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_leader_rebuilds_a_corrupt_snapshot_for_a_new_node() {
     let flags =
         [&["--snapshot-entries", "100", "--log-keep-bytes", "0"], &SLOW_ELECTIONS[..]].concat();
@@ -694,6 +701,7 @@ fn a_leader_rebuilds_a_corrupt_snapshot_for_a_new_node() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn check_detects_a_corrupt_log_and_a_single_node_refuses_to_start_with_it() {
     let mut cluster = Cluster::start(1, &[]);
     let scratch = cluster.path().to_owned();

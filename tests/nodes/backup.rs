@@ -125,6 +125,7 @@ fn restore(file: &Path, to: &Path, node: &Node) -> Output {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_backup_of_a_follower_under_load_becomes_a_new_cluster_that_never_mixes_with_the_old_one() {
     let mut cluster = Cluster::start_three();
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
@@ -342,6 +343,7 @@ fn a_backup_is_verified_and_restored_from_stdin_with_json_output() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_corrupt_backup_is_refused_and_restore_never_touches_a_non_empty_directory() {
     let mut cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];

@@ -103,6 +103,7 @@ impl UpCluster {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn up_starts_a_cluster_restarts_a_killed_leader_stops_on_ctrl_c_and_resumes() {
     let dir = tempfile::tempdir().unwrap();
     let ports = Ports::reserve();
@@ -156,6 +157,7 @@ fn a_node_that_was_restored_as_node1_grows_to_a_cluster_with_up() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn up_reports_data_loss_and_the_quarantine_directory() {
     let dir = tempfile::tempdir().unwrap();
     let ports = Ports::reserve();
@@ -281,6 +283,7 @@ fn subcommands_work_and_return_their_exit_codes() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn bench_measures_a_cluster_and_reports_as_json() {
     let dir = tempfile::tempdir().unwrap();
     let ports = Ports::reserve();
@@ -306,6 +309,7 @@ fn bench_measures_a_cluster_and_reports_as_json() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn the_demo_reports_what_it_observed_and_cleans_up() {
     let dir = tempfile::tempdir().unwrap();
     let ports = Ports::reserve();
@@ -337,6 +341,7 @@ fn the_demo_reports_what_it_observed_and_cleans_up() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_failed_demo_reports_the_error_and_cleans_up() {
     let dir = tempfile::tempdir().unwrap();
     let ports = Ports::reserve();
@@ -457,6 +462,7 @@ fn subcommands_fail_over_from_a_hung_node() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn an_in_flight_write_is_applied_once_when_the_leader_hangs_or_crashes() {
     let mut cluster = Cluster::start_with_fast_elections();
     for round in 0..4 {
@@ -560,6 +566,7 @@ fn a_full_stdout_is_an_error_but_a_broken_pipe_is_not() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn log_follow_fails_over_from_a_partitioned_node() {
     let cluster = Cluster::start(3, &["--enable-faults"]);
     let cut_off = &cluster.nodes[cluster.followers()[0]];

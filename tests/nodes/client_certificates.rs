@@ -184,6 +184,7 @@ fn foreign_and_expired_certificates_are_refused_with_the_reason() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_connection_ends_when_its_certificate_expires_or_its_authority_is_removed() {
     let setup = Setup::start(1);
     let node = &setup.cluster.nodes[0];
@@ -214,6 +215,7 @@ fn wait_for_finding(node: &Node, words: &str) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn an_authority_counts_only_while_it_is_valid_also_for_open_connections() {
     let setup = Setup::start(1);
     let (node, now) = (&setup.cluster.nodes[0], SystemTime::now());

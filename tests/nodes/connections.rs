@@ -103,6 +103,7 @@ fn a_truncated_body_writes_nothing() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn two_thousand_idle_connections_block_neither_clients_nor_peers() {
     const IDLE: usize = 2000;
     let files = raise_open_files_limit();
@@ -189,6 +190,7 @@ fn a_new_client_evicts_an_idle_one_even_while_a_reserved_permit_is_in_use() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn stalled_log_readers_and_watchers_do_not_block_other_clients() {
     let cluster = Cluster::start_three();
     let node = &cluster.nodes[cluster.leader()];
@@ -237,6 +239,7 @@ fn stalled_log_readers_and_watchers_do_not_block_other_clients() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn graceful_shutdown_drains_in_flight_requests_and_exits_in_time() {
     let mut cluster = Cluster::start_three();
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();

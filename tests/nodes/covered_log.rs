@@ -30,6 +30,7 @@ fn damage(node: &Node) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn the_only_node_starts_with_damage_in_its_current_segment_or_an_older_one() {
     for value_bytes in [10, 100_000] {
         let mut cluster = Cluster::start(1, &FLAGS);

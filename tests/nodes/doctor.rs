@@ -203,6 +203,7 @@ fn a_schema_error_is_not_reported_as_a_json_syntax_error() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_follower_that_serves_http_but_acknowledges_nothing_adds_no_fault_tolerance() {
     let cluster = Cluster::start(3, &["--enable-faults"]);
     let node = &cluster.nodes[cluster.followers()[0]];
@@ -306,6 +307,7 @@ fn the_root_endpoint_links_to_existing_routes() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_transfer_dry_run_reports_whether_the_target_is_eligible() {
     let mut cluster = Cluster::start_three();
     let (leader, followers) = (cluster.leader(), cluster.followers());

@@ -134,6 +134,7 @@ fn the_keep_alives_of_a_stream_share_confirmations_of_leadership() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_node_without_a_leader_says_so_to_clients_that_ask_and_stays_live() {
     let mut cluster = Cluster::start_three();
     let alone = cluster.followers()[0];

@@ -254,6 +254,7 @@ fn one_way_and_single_peer_faults_do_not_affect_other_links() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_lossy_node_misses_messages_and_the_cluster_stays_available() {
     let cluster = start_with_stable_leader();
     let leader = &cluster.nodes[cluster.leader()];
@@ -345,6 +346,7 @@ fn leadership_transfers_to_a_named_voter_that_responds_slowly() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_pause_stalls_the_whole_process_until_it_expires() {
     let cluster = start_with_fast_elections();
     let at = cluster.leader();

@@ -111,6 +111,7 @@ fn only_nodes_may_forward_proposals() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_learner_that_lacks_a_few_large_entries_is_not_promoted_and_shows_its_progress() {
     let mut cluster = Cluster::start_three();
     let learner = add_learner(&mut cluster);

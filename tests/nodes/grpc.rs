@@ -254,6 +254,7 @@ fn a_transaction_checks_all_its_conditions_first_and_its_events_keep_their_order
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn every_node_serves_a_response_that_is_too_large_to_forward() {
     let cluster = Cluster::start_three();
     let mut client = Client::connect(cluster.nodes[cluster.followers()[0]].port);

@@ -333,6 +333,7 @@ fn a_slow_successor_can_take_over_while_the_old_leader_drains() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_leader_closing_an_idle_connection_starts_no_election() {
     let cluster = Cluster::start_three();
     let leader = cluster.leader();

@@ -67,6 +67,7 @@ fn the_keys_of_a_lease_live_while_it_is_renewed_and_expire_together() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn slow_writes_do_not_extend_leases_that_expire_together() {
     let cluster = Cluster::start(1, &["--enable-faults"]);
     let node = &cluster.nodes[0];
@@ -341,6 +342,7 @@ fn a_late_duplicate_request_does_not_dequeue_the_waiter() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_waiter_leaves_the_queue_when_its_node_dies_or_its_key_is_deleted() {
     let mut cluster = Cluster::start_three();
     let leader = cluster.leader();

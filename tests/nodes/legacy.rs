@@ -189,6 +189,7 @@ fn legacy_error_responses_are_preserved() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_write_without_confirmations_fails_in_time_and_succeeds_once_followers_return() {
     let mut cluster = legacy_cluster(&[]);
     start_in_order([0, 1, 2], &mut cluster);
@@ -296,6 +297,7 @@ fn the_terminals_show_the_messages_in_spanish_with_keys_and_without_values() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn the_first_node_leads_again_after_each_return_but_does_not_undo_a_transfer() {
     let mut cluster = legacy_cluster(&[]);
     start_in_order([0, 1, 2], &mut cluster);

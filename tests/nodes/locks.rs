@@ -72,6 +72,7 @@ fn a_waiter_whose_token_expires_leaves_the_queue() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_call_whose_responses_are_lost_has_an_unknown_outcome_and_leaves_the_queue_later() {
     let cluster = Cluster::start(3, &["--enable-faults"]);
     let (leader, follower) =

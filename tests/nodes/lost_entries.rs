@@ -114,6 +114,7 @@ fn assert_rejoins(cluster: &mut Cluster, victim: usize) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_follower_with_a_rolled_back_directory_is_detected_and_rejoins() {
     let (mut cluster, victim) = cluster();
     let old = copy_data_dir(&mut cluster, victim);
@@ -169,6 +170,7 @@ fn a_rollback_to_a_single_node_cluster_serves_no_stale_data_without_a_leader() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_rollback_to_before_a_rejoin_is_treated_like_an_empty_disk() {
     let (mut cluster, victim) = cluster();
     let old = copy_data_dir(&mut cluster, victim);
@@ -191,6 +193,7 @@ fn a_rollback_to_before_a_rejoin_is_treated_like_an_empty_disk() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_rollback_is_detected_by_a_leader_that_never_received_the_acks() {
     let (mut cluster, victim) = cluster();
     let old = copy_data_dir(&mut cluster, victim);
@@ -209,6 +212,7 @@ fn a_rollback_is_detected_by_a_leader_that_never_received_the_acks() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_rollback_is_detected_after_all_nodes_were_killed() {
     let (mut cluster, victim) = cluster();
     let old = copy_data_dir(&mut cluster, victim);
@@ -232,6 +236,7 @@ fn last_record(node: &Node, value: &str) -> (PathBuf, Vec<u8>, usize) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_flipped_bit_in_the_last_record_is_not_mistaken_for_a_torn_write() {
     let (mut cluster, victim) = cluster();
     write(&cluster, "later");
@@ -256,6 +261,7 @@ fn corrupt_value(node: &Node, value: &str) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_node_with_a_corrupt_log_rejoins() {
     let (mut cluster, victim) = cluster();
     write(&cluster, "later");
@@ -337,6 +343,7 @@ fn a_zeroed_log_tail_is_detected() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn when_a_majority_has_lost_entries_there_is_no_leader_and_all_data_is_kept() {
     let (mut cluster, one) = cluster();
     let other = cluster.followers().into_iter().find(|at| *at != one).unwrap();

@@ -383,6 +383,7 @@ fn a_node_joins_as_a_learner_and_replaces_a_voter_in_one_step() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_change_whose_leader_is_killed_in_the_middle_is_finished_by_the_next() {
     let mut cluster = Cluster::start(3, &KEEP_ALL);
     let load = WriteLoad::start("interrupted", &ports(4, &cluster), CLIENTS);
@@ -440,6 +441,7 @@ fn wait_for_updated_addresses(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn members_restart_at_new_addresses_one_or_all_at_once() {
     let mut cluster = Cluster::start_three();
     cluster.nodes[0].send(&put("/v1/kv/k", "v")).expect_status(200);
@@ -583,6 +585,7 @@ fn the_address_of_a_load_balancer_is_never_taken_for_that_of_a_member() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_restarted_node_does_not_warn_about_its_own_address() {
     let mut cluster = Cluster::start_three();
     let follower = cluster.followers()[0];

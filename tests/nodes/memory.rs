@@ -31,6 +31,7 @@ fn put_megabytes(node: &Node, keys: impl Iterator<Item = u32>) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_catch_up_and_a_restart_stay_within_the_limit() {
     let mut cluster = Cluster::start(3, &MEMORY);
     let (leader, away) = (cluster.leader(), cluster.followers()[0]);
@@ -45,6 +46,7 @@ fn a_catch_up_and_a_restart_stay_within_the_limit() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_snapshot_that_does_not_fit_beside_the_old_state_is_loaded_by_a_restart() {
     let flags = ["--snapshot-entries", "10", "--log-keep-bytes", "0"];
     let mut cluster = Cluster::start(3, &flags);
@@ -133,6 +135,7 @@ fn results_that_wait_for_acknowledgements_are_charged_also_if_they_are_repeated(
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_node_with_too_much_data_says_so_and_accepts_only_deletes_until_it_has_memory() {
     let mut cluster = Cluster::start(1, &["--snapshot-entries", "50"]);
     let node = &mut cluster.nodes[0];

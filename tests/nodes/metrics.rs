@@ -145,6 +145,7 @@ fn requests_are_counted_on_the_node_that_receives_them() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn write_phases_add_up_to_the_write_duration() {
     let cluster = Cluster::start_three();
     let leader = &cluster.nodes[cluster.leader()];

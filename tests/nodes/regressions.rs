@@ -208,6 +208,7 @@ fn join(cluster: &Cluster, you: usize) -> Request {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_node_never_replaces_its_identity_even_during_startup() {
     let mut cluster = Cluster::start_three();
     let follower = cluster.followers()[0];
@@ -638,6 +639,7 @@ fn the_log_subcommand_prints_every_entry_when_pages_hit_the_size_limit() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_list_of_values_that_grow_as_json_can_be_paged_through_a_follower() {
     const KEYS: usize = 12;
     let cluster = Cluster::start_three();

@@ -128,6 +128,7 @@ fn write(port: u16) -> Option<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow: run .ci/night slow"]
 async fn an_io_error_while_the_node_stops_for_a_restart_is_final() {
     let exit =
         run_out_of_memory(|_| {}, |disk| disk.fail_at_call(disk.mutating_call_count())).await;
@@ -135,6 +136,7 @@ async fn an_io_error_while_the_node_stops_for_a_restart_is_final() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run .ci/night slow"]
 async fn a_snapshot_that_waits_for_space_does_not_keep_the_old_state() {
     let block_snapshot = |machine: &Machine| {
         machine.disk.set_capacity(0);

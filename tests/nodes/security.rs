@@ -174,6 +174,7 @@ fn tokens(node: &Node, secret: &str) -> Vec<(&'static str, Option<String>)> {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn every_endpoint_refuses_every_token_that_may_not_use_it_on_every_node() {
     let secret = secret::new();
     let flags = [&SLOW_ELECTIONS[..], &["--enable-faults"]].concat();
@@ -307,6 +308,7 @@ fn a_revoked_token_ends_its_streams_and_writes_nothing_more_on_any_node() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn an_isolated_node_ends_authenticated_streams_regardless_of_max_staleness() {
     let mut cluster = Cluster::start_secured(3, &SLOW_ELECTIONS, &secret::new());
     let token = create_token(&cluster.nodes[0], "ci", r#""read":[""]"#);

@@ -245,6 +245,7 @@ fn wait_for_heartbeats(followers: &[&InProcessNode]) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_hung_disk_blocks_neither_heartbeats_nor_reads() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
     let nodes = start_three(dir.path(), &ports, SLOW_ELECTIONS_MS);
@@ -278,6 +279,7 @@ fn a_hung_disk_blocks_neither_heartbeats_nor_reads() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn leadership_leaves_a_slow_disk_once_and_a_follower_whose_disk_hangs_costs_no_election() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
     let nodes = start_three(dir.path(), &ports, SLOW_ELECTIONS_MS);
@@ -413,6 +415,7 @@ fn a_leader_enforces_the_in_flight_byte_limit_when_follower_disks_hang() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn decoding_a_snapshot_may_take_longer_than_the_rpc_timeout() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
     // A response may take four times the upper election timeout, 2.4 s. On a busy machine, such

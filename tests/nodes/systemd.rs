@@ -29,6 +29,7 @@ fn a_node_has_started_when_it_is_ready() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_node_that_waits_for_others_has_started_too_and_says_so() {
     let text = started_notification(&mut Cluster::unstarted(3, &[]));
     assert!(text.contains("waiting for"), "{text}");

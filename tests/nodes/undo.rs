@@ -32,6 +32,7 @@ fn now(node: &Node) -> String {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_prefix_is_put_back_as_it_was_with_its_bytes_types_and_expiry() {
     let (cluster, other) = (Cluster::start(1, &[]), Cluster::start(1, &[]));
     let node = &cluster.nodes[0];
@@ -68,6 +69,7 @@ fn a_prefix_is_put_back_as_it_was_with_its_bytes_types_and_expiry() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn undo_works_when_new_keys_or_longer_values_have_filled_the_state() {
     for folder in ["new", "old"] {
         let cluster = Cluster::start(1, &LEAST_MEMORY);

@@ -85,6 +85,7 @@ fn the_data_of_each_release_is_served_and_replicated_to_a_new_node() {
 /// `scripts/test-upgrade` names the binary of the previous release. Without one, this is a rolling
 /// restart.
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn no_write_is_lost_in_a_rolling_upgrade_or_its_rollback() {
     let previous = std::env::var("BITACORA_TEST_PREVIOUS").unwrap_or_else(|_| BITACORA.into());
     let run_previous = ["sh", "-c", "shift; exec \"$0\" \"$@\"", &previous];

@@ -113,6 +113,7 @@ fn a_healthy_cluster_passes_and_a_tampered_history_fails() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn faults_are_injected_and_observed_and_all_checks_pass() {
     let cluster = Cluster::start(3, &[&["--enable-faults"], &FAST_ELECTIONS[..]].concat());
     let output = verify(&cluster, &["--for", "12s", "--faults", "-o", "json", "--keep"]);
@@ -131,6 +132,7 @@ fn faults_are_injected_and_observed_and_all_checks_pass() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_cluster_that_keeps_trimming_is_checked_against_the_retained_log() {
     let flags = ["--snapshot-entries", "20", "--log-keep-bytes", "3000"];
     let cluster = Cluster::start(3, &flags);

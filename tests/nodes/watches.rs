@@ -80,6 +80,7 @@ fn a_watch_sends_the_state_then_each_change_and_resumes_on_another_node() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn an_idle_watch_sends_bookmarks() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
@@ -201,6 +202,7 @@ fn a_long_poll_returns_on_change_or_timeout() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn watches_and_long_polls_on_a_partitioned_node_get_an_error() {
     let cluster = Cluster::start(3, &["--enable-faults"]);
     let node = &cluster.nodes[cluster.followers()[0]];
