@@ -42,7 +42,7 @@ x-node-environment: &node-environment
   BITACORA_INSECURE: "${BITACORA_INSECURE:-clients}"
   # Allows fault injection: run `bitacora fault disconnect leader` and watch the dashboards. This is
   # safe here, because the ports are local and the data is for tests. Do not set it on a node with
-  # important data: docs/guides/faults.md.
+  # important data: docs/guides/verify.md.
   BITACORA_ENABLE_FAULTS: "true"
   BITACORA_BACKUP_DIR: /var/backups/bitacora
   BITACORA_BACKUPS_KEPT: "3"
