@@ -283,7 +283,9 @@ def check_volumes(documents):
         command = re.search(rf"create secret generic {name} (.*)", text)
         assert (
             command and set(re.findall(r"--from-(?:file|literal)=([\w.]+)", command[1])) >= keys
-        ), f"docs/guides/kubernetes.md does not create the secret {name} with {', '.join(sorted(keys))}"
+        ), (
+            f"docs/guides/kubernetes.md does not create the secret {name} with {', '.join(sorted(keys))}"
+        )
 
 
 def check_authentication(overlay, documents):
