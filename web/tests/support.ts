@@ -12,7 +12,7 @@ import { test as base, expect, type Page } from '@playwright/test';
 const BINARY = resolve(process.env.BITACORA_PROGRAM ?? '../target/debug/bitacora');
 const PICTURES = process.env.PICTURES ?? 'test-results/pictures';
 /** A busy machine must not cause an election. */
-const LONG_TIMEOUTS = ['--election-timeout-min', '2000', '--election-timeout-max', '4000'];
+const LONG_TIMEOUTS = ['--election-timeout-min', '2s', '--election-timeout-max', '4s'];
 
 export const run = (...args: string[]) => execFileSync(BINARY, args).toString().trim();
 
