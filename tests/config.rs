@@ -427,6 +427,13 @@ fn sizes_and_durations_have_units() {
 }
 
 #[test]
+fn join_takes_an_address_without_a_scheme() {
+    let join = |url| load(&parse_flags(&format!("--node-id node4 --join {url}")), []);
+    assert_eq!(join("127.0.0.1:5001").unwrap(), join("http://127.0.0.1:5001").unwrap());
+    assert!(join("host1").is_err());
+}
+
+#[test]
 fn an_https_url_is_accepted_only_with_a_secret() {
     let flags = "--node-id node4 --join https://host1:5000";
     assert!(load(&parse_flags(flags), []).unwrap_err().to_string().contains("expected the secret"));

@@ -328,7 +328,9 @@ fn set_join(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     }
     let mut urls: Vec<NodeUrl> = Vec::new();
     for part in text.split(',').map(str::trim) {
-        let url = part.parse::<NodeUrl>()?;
+        // As `--url` takes it, and as `up` prints it.
+        let scheme = if part.contains(':') && !part.contains("://") { "http://" } else { "" };
+        let url = format!("{scheme}{part}").parse::<NodeUrl>()?;
         if urls.contains(&url) {
             return Err(format!("expected every URL once, found {url} twice"));
         }
