@@ -209,7 +209,7 @@ impl Client {
         &self.credentials
     }
 
-    /// The URL at which this client reaches a member. Advertised URLs always start with `http://`.
+    /// The URL at which this client reaches a member. It uses TLS if this client does.
     pub fn member_url(&self, member: &ClusterMember) -> Result<String, Error> {
         let uses_tls = self.urls.iter().any(|url| url.starts_with(HTTPS));
         let url = &member.url;

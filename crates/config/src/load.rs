@@ -54,7 +54,8 @@ fn flag(row: &'static OptionSpec) -> Arg {
     let default_hint =
         if default.is_empty() { String::new() } else { format!(" [default: {default}]") };
     let help = format!("{}{default_hint} [env: {}]", row.help, row.env_var());
-    let arg = Arg::new(row.name).long(row.flag()).value_name(row.value_name).help(help);
+    let value_name = if matches!(row.kind, Number(..)) { "NUMBER" } else { row.value_name };
+    let arg = Arg::new(row.name).long(row.flag()).value_name(value_name).help(help);
     if let Switch(_) = row.kind {
         return arg.num_args(0..=1).require_equals(true).default_missing_value("true");
     }

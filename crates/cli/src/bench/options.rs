@@ -61,11 +61,11 @@ pub struct BenchArgs {
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub duration: Duration,
     /// Duration of the warm-up before the measurement
-    #[arg(long, default_value = "1s", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_duration)]
     pub warmup: Duration,
     /// Response timeout, after which the connection is closed. With --rate, also limits the wait
     /// for a free client
-    #[arg(long, default_value = "10s", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     pub timeout: Duration,
     /// For writes: number of nodes that must persist a write before the response: quorum (a
     /// majority), all, or a number of at least a majority
