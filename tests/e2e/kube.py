@@ -175,7 +175,7 @@ class Local(Kubernetes):
         self.wait("kubectl get --raw /readyz")
 
     def move(self):
-        """Moves to the other datastore, as docs/reference/etcd.md describes. Checks that every key arrives
+        """Moves to the other datastore, as docs/guides/migration.md says. Checks that every key arrives
         with its value, revisions, version and lease."""
         started = time.monotonic()
         self.kill("apiserver")
