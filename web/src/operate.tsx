@@ -12,7 +12,7 @@ import { formatList, t } from './i18n';
 const POLL_INTERVAL_MS = 5000;
 const MEMBERS = '/v1/cluster/members';
 /** A leader with one of these findings slows all writes. */
-const SLOW_LEADER_CODES = ['slow_disk', 'disk_space', 'disk_full', 'cpu'];
+const SLOW_LEADER_CODES = ['slow_disk', 'low_disk_space', 'disk_full', 'cpu_starvation'];
 
 const transferLeadership = (to?: string): Request => ({
     method: 'POST',
@@ -70,7 +70,7 @@ export function Operate({ frame }: { frame: Frame }) {
 
     const nextStep = ({ code, node }: Finding) => {
         if (!node) return null;
-        if (code === 'fault') {
+        if (code === 'fault_active') {
             const end = async () => {
                 await send(heal(node));
                 setDiagnosis(await fetchJson({ path: '/v1/cluster/doctor' }));
