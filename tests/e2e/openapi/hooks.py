@@ -33,7 +33,7 @@ RULES = [
     "a URL cannot name this token",
     "another write has used this Idempotency-Key",
     "not possible for slow-peer",
-    "expected another member",
+    "peer: expected one of",
     # All errors of etcd's API: only etcd describes its messages.
     "google.rpc.ErrorInfo",
     # schemathesis removes the quotes.
