@@ -87,9 +87,8 @@ impl SnapshotReceiver {
         *self.progress.borrow()
     }
 
-    /// Stores a chunk. A chunk that starts at the end of the snapshot has no bytes: with it, the
-    /// sender only asks for the progress. If a chunk does not fit, the result has the offset that
-    /// does. Blocks.
+    /// Stores a chunk. With an empty one, the sender only asks for the progress. If a chunk does
+    /// not fit, the result has the offset that does. Blocks.
     /// After an error the received chunks are removed: an incomplete snapshot must not use the
     /// space of a full disk, and after a failed sync it is not known which bytes are on the disk.
     pub(crate) fn receive_chunk(&self, chunk: &SnapshotChunk) -> io::Result<ChunkOutcome> {

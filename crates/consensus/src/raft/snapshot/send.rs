@@ -1,9 +1,10 @@
 //! Sends a snapshot to a follower that lacks entries which are no longer in the log.
 //!
 //! # Invariants
-//! - After the first response, a message without a response is sent again, but not the whole
-//!   snapshot. If the follower never responds, the attempt ends at once, so that nothing is kept
-//!   for a follower that is down.
+//! - At first and after each error, an empty chunk asks where to continue. The follower may have
+//!   the next chunk already, and on a thin link it takes long.
+//! - If the follower never responds, the attempt ends at once, so that nothing is kept for a
+//!   follower that is down.
 //! - Without progress, the pauses between two messages grow. After [`STALL_TIMEOUT`] without
 //!   progress the attempt ends, and openraft starts the next one with the newest snapshot.
 //! - While a snapshot is being sent, the log keeps the entries after it (`disk_space`).
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use bitacora_peer::{PeerError, Rpc};
 use bitacora_telemetry::Span;
+use bytes::Bytes;
 
 use crate::followers::SnapshotTransferGuard;
 use crate::raft::network::messages::{self, ChunkResponse, SnapshotChunk};
@@ -42,7 +44,8 @@ impl PeerClient {
         let (meta, file) = (snapshot.meta, snapshot.snapshot);
         let (shared, total) = (&self.shared, file.length());
         let (clock, tasks) = (&shared.context.os.clock, &shared.context.tasks);
-        let mut offset = 0;
+        // `length` is that of the last chunk with bytes, which a probe may acknowledge.
+        let (mut offset, mut length, mut is_probe) = (0, 0, true);
         let (mut has_responded, mut restarts, mut pause) = (false, 0, POLL_INTERVAL);
         let mut pacing = SnapshotPacing::default();
         let mut progressed = clock.monotonic();
@@ -52,22 +55,22 @@ impl PeerClient {
         };
         // The next chunk is read while this one is in transit.
         let mut ahead = read(0);
+        let upto = meta.last_log_id.map(|id| position(id).index);
         loop {
-            if !shared
-                .context
-                .divergence
-                .may_send_snapshot(meta.last_log_id.map(|id| position(id).index))
-            {
+            if !shared.context.divergence.may_send_snapshot(upto) {
                 return Err(broken_rpc_error("the state of this node has diverged"));
             }
-            let (_, part) = if ahead.0 == offset { ahead } else { read(offset) };
-            let bytes = part.await.map_err(broken_rpc_error)?.map_err(broken_rpc_error)?;
-            let length = bytes.len() as u64;
-            ahead = read(offset + length);
+            let mut bytes = Bytes::new();
+            if !is_probe {
+                let (_, part) = if ahead.0 == offset { ahead } else { read(offset) };
+                bytes = part.await.map_err(broken_rpc_error)?.map_err(broken_rpc_error)?;
+                length = bytes.len() as u64;
+                ahead = read(offset + length);
+            }
             let chunk = SnapshotChunk { vote, meta: meta.clone(), offset, total, bytes };
             let sent = clock.monotonic();
             let body = messages::encode_chunk(&chunk);
-            let response = self.transfer(&Span::none(), Rpc::Snapshot, body, true).await;
+            let response = self.transfer(&Span::none(), Rpc::Snapshot, body, !is_probe).await;
             let response = decode_response(response, messages::decode_chunk_response);
             let now = clock.monotonic();
             let has_advanced = match &response {
@@ -97,7 +100,9 @@ impl PeerClient {
                     .err()
                     .unwrap_or_else(|| broken_rpc_error("the receiver makes no progress")));
             }
-            if has_advanced && offset < total {
+            let may_continue = has_advanced || (is_probe && response.is_ok());
+            is_probe = response.is_err();
+            if may_continue && offset < total {
                 let last = shared.followers.appended.last_index();
                 pacing::pause(pacing.delay_after_chunk(last, now.saturating_sub(sent))).await;
             } else {
@@ -127,7 +132,6 @@ mod tests {
     use bitacora_state::State;
     use bitacora_state::command::{Command, Precondition, Proposal};
     use bitacora_types::{ClusterId, Index, Key, NodeUrl, Position, RaftId, Term, Value};
-    use bytes::Bytes;
     use openraft::network::RaftNetworkFactory;
     use tokio::time::Instant;
 
@@ -246,6 +250,9 @@ mod tests {
         let requests = Arc::new(Mutex::new(Vec::new()));
         let (recorded, mut turn) = (requests.clone(), 0);
         let (sent, _) = send(move |chunk| {
+            if chunk.bytes.is_empty() {
+                return Ok(ChunkResponse::Next(chunk.offset));
+            }
             recorded.lock().unwrap().push(chunk.offset);
             turn += 1;
             if turn % 2 == 0 {
@@ -257,6 +264,21 @@ mod tests {
         assert!(sent.is_ok(), "{sent:?}");
         let part = CHUNK_BYTES;
         assert_eq!(*requests.lock().unwrap(), [0, part, part, 2 * part, 2 * part]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_chunk_whose_response_was_lost_is_not_resent() {
+        let mut received = 0;
+        let (sent, _) = send(move |chunk| {
+            if chunk.bytes.is_empty() {
+                return Ok(ChunkResponse::Next(received));
+            }
+            assert_eq!(chunk.offset, received);
+            received += chunk.bytes.len() as u64;
+            Err(PeerError::Timeout(Duration::from_secs(1)))
+        })
+        .await;
+        assert!(sent.is_ok(), "{sent:?}");
     }
 
     #[tokio::test(start_paused = true)]
