@@ -327,10 +327,12 @@ fn a_node_low_on_space_trims_its_log_before_it_refuses_writes() {
     // Write one key again and again: the log grows, the state does not.
     let again = put("/v1/kv/again", "x".repeat(256 << 10));
     for node in &fixture.cluster.nodes {
-        eventually(&format!("{} has trimmed its log", node.name), WAIT_TIMEOUT, || {
+        // Twice the size of the disk.
+        let has_trimmed = (0..1024).any(|_| {
             assert_ne!(node.send(&again).status, 507);
-            (node.metric("bitacora_raft_first_log_index", "") > 0.0).then_some(())
+            node.metric("bitacora_raft_first_log_index", "") > 0.0
         });
+        assert!(has_trimmed, "{} has not trimmed its log", node.name);
     }
     load.wait_for_acks(100);
     fixture.assert_outcomes(&load.finish());
