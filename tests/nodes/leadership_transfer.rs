@@ -301,6 +301,25 @@ fn a_voter_that_hangs_is_not_the_first_choice_for_a_successor() {
 }
 
 #[test]
+fn a_leader_does_not_redirect_to_a_successor_that_would_redirect_back() {
+    let cluster = Cluster::start(3, &[&LONG_TIMEOUTS[..], &["--enable-faults"]].concat());
+    cluster.wait_all_caught_up();
+    let leader = &cluster.nodes[cluster.leader()];
+    let slow = r#"{"kind":"slow-disk","for":"1m","delay":"500ms"}"#;
+    for follower in cluster.followers() {
+        cluster.nodes[follower].send(&post("/v1/faults", slow)).expect_status(200);
+    }
+    std::thread::scope(|scope| {
+        scope.spawn(|| leader.send(&post("/v1/cluster/transfer", "{}")));
+        let redirect = eventually("the old leader redirects", WAIT_TIMEOUT, || {
+            let response = leader.send(&get("/v1/kv/k?forward=false&timeout=20s"));
+            (response.status == 307).then_some(response)
+        });
+        assert_ne!(redirect.header("bitacora-leader"), Some(leader.name.as_str()), "{redirect}");
+    });
+}
+
+#[test]
 fn a_slow_successor_can_take_over_while_the_old_leader_drains() {
     let mut cluster = Cluster::start(3, &["--enable-faults"]);
     cluster.wait_all_caught_up();

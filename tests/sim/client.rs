@@ -186,15 +186,15 @@ impl ClientContext {
         (outcome, served.then_some(target))
     }
 
-    /// Sends a request to a node, and follows one redirect to the leader. Every second client asks
-    /// the nodes to forward requests instead.
+    /// Sends a request to a node, and follows two redirects: to the leader, and to its successor.
+    /// Every second client asks the nodes to forward requests instead.
     async fn send_following_redirect(
         &self,
         target: &mut usize,
         client: u64,
         action: &Action,
     ) -> Result<SimResponse, ConnectionError> {
-        for _ in 0..2 {
+        for _ in 0..3 {
             let forward = client % 2 == 1;
             let request = match client % 6 {
                 2..=3 => self.txn_request(action, forward),
@@ -209,7 +209,7 @@ impl ClientContext {
                 None => return Ok(response),
             }
         }
-        // Two nodes redirected the request, so no node has accepted it.
+        // Each node redirected the request, so no node has accepted it.
         Err(ConnectionError::Refused)
     }
 

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::error::{ApiError, SendError};
 use crate::api::App;
 use crate::store::{
-    ErrorCode, Leadership, Member, Route, StoreError, UNKNOWN_OUTCOME_ADVICE, WriteOutcome,
+    ErrorCode, Leadership, Member, Role, Route, StoreError, UNKNOWN_OUTCOME_ADVICE, WriteOutcome,
     is_definitive_status,
 };
 
@@ -123,10 +123,14 @@ pub(crate) async fn require_leader(
     uri: &Uri,
     deadline: Instant,
 ) -> Result<(), ApiError> {
-    match app.store.route(deadline).await? {
-        Route::Local => Ok(()),
-        Route::Forward(leader) => Err(redirect_error(app, &leader, uri)),
+    while let Route::Forward(leader) = app.store.route(deadline).await? {
+        // A successor that is not elected yet would redirect the client back to this node.
+        if app.store.status().role != Role::Leader || Instant::now() + RETRY_DELAY >= deadline {
+            return Err(redirect_error(app, &leader, uri));
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
     }
+    Ok(())
 }
 
 /// The attempts to send one request.
@@ -150,7 +154,7 @@ impl Attempts<'_> {
         let (app, routing) = (self.app, self.routing);
         while let Route::Forward(leader) = app.store.route(routing.deadline).await? {
             if let Some(uri) = routing.redirect {
-                return Err(redirect_error(app, &leader, uri));
+                return require_leader(app, uri, routing.deadline).await.map(|()| None);
             }
             if routing.is_forwarded {
                 // The sender has outdated information. Nothing happened, so it may route again.
