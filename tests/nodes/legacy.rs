@@ -404,11 +404,13 @@ fn the_journal_records_the_range_that_a_snapshot_skipped() {
     journal_up_to(&cluster, "registro_node_3.log", "clave");
     cluster.nodes[2].kill();
     let leader = &cluster.nodes[0];
+    // More than the history holds. They precede the first snapshot, which would keep the old values
+    // in memory until the node refuses writes.
+    for _ in 0..80 {
+        leader.send(&put("/v1/kv/big", "v".repeat(400_000))).expect_status(200);
+    }
     eventually("the log is trimmed", WAIT_TIMEOUT, || {
-        // The entries before the first snapshot take twice the memory of the history.
-        (0..110).for_each(|_| {
-            _ = leader.send(&put("/v1/kv/big", "v".repeat(400_000))).expect_status(200)
-        });
+        leader.send(&put("/v1/kv/small", "v")).expect_status(200);
         (leader.send(&get("/v1/log?from=20&limit=1")).status == 410).then_some(())
     });
     leader.send(&put("/v1/kv/end", "v")).expect_status(200);
