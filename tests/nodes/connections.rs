@@ -136,23 +136,24 @@ fn two_thousand_idle_connections_block_neither_clients_nor_peers() {
     }
 }
 
+/// Opens a connection on which the node waits for a body of one byte. `None` if the node refuses
+/// the request.
+fn open_busy_connection(port: u16) -> Option<Connection> {
+    let head = "PUT /v1/kv/k?timeout=1m HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\
+                Expect: 100-continue\r\n\r\n";
+    let mut connection = Connection::open(port).unwrap();
+    connection.send(head.as_bytes()).unwrap();
+    (connection.read_head().unwrap().status == 100).then_some(connection)
+}
+
 #[test]
 fn at_the_connection_limit_clients_get_503_and_peers_still_connect() {
     const MAX: usize = 24;
     let cluster = Cluster::start_with_sockets(3, MAX);
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
     let node = &cluster.nodes[leader];
-    // Each client waits a minute for an entry that does not come. Until the node has read the head
-    // of the request, the node may still close the connection.
-    let waits = get("/v1/kv/k?consistency=stale&min_index=1000000&timeout=1m").encode();
-    let mut busy = Vec::new();
-    eventually("the connection limit is reached", WAIT_TIMEOUT, || {
-        let mut connection = Connection::open(node.port).unwrap();
-        connection.send(&waits).unwrap();
-        busy.push(connection);
-        let response = node.try_send(&get("/v1/kv/k?consistency=stale")).ok()?;
-        (response.status == 503).then_some(())
-    });
+    // One at a time: two requests that compete for the last socket may both be refused.
+    let busy: Vec<_> = (0..MAX).map_while(|_| open_busy_connection(node.port)).collect();
     let mut early = Connection::open(node.port).unwrap();
     let refused = node.send(&put("/v1/kv/k", "v")).expect_status(503);
     // The leader has accepted one more connection, and has kept `early` open.
@@ -171,15 +172,8 @@ fn a_new_client_evicts_an_idle_one_even_while_a_reserved_permit_is_in_use() {
     const MAX: usize = 24;
     let cluster = Cluster::start_with_sockets(1, MAX);
     let node = &cluster.nodes[0];
-    let head = "PUT /v1/kv/k?timeout=1m HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\
-                Expect: 100-continue\r\n\r\n";
     // An eighth of the sockets is reserved.
-    let mut clients = [(); MAX - MAX / 8].map(|()| {
-        let mut busy = Connection::open(node.port).unwrap();
-        busy.send(head.as_bytes()).unwrap();
-        assert_eq!(busy.read_head().unwrap().status, 100);
-        busy
-    });
+    let mut clients = [(); MAX - MAX / 8].map(|()| open_busy_connection(node.port).unwrap());
     let mut monitor = Connection::open(node.port).unwrap();
     assert_eq!(monitor.exchange(&get("/livez")).unwrap().status, 200);
     for client in &mut clients {
