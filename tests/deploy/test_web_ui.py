@@ -1,9 +1,8 @@
 """The web UI compares codes as text, so no compiler notices when one is renamed."""
 
 import re
-from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+from cluster import ROOT
 
 
 def test_web_ui_uses_only_documented_codes():
