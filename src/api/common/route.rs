@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::error::{ApiError, SendError};
 use crate::api::App;
 use crate::store::{
-    ErrorCode, Leadership, Member, Role, Route, StoreError, UNKNOWN_OUTCOME_ADVICE, WriteOutcome,
+    ErrorCode, Leadership, Member, Route, StoreError, UNKNOWN_OUTCOME_ADVICE, WriteOutcome,
     is_definitive_status,
 };
 
@@ -123,14 +123,16 @@ pub(crate) async fn require_leader(
     uri: &Uri,
     deadline: Instant,
 ) -> Result<(), ApiError> {
-    while let Route::Forward(leader) = app.store.route(deadline).await? {
+    loop {
+        let leadership = app.store.leadership();
+        let Route::Forward(leader) = app.store.route(deadline).await? else { return Ok(()) };
         // A successor that is not elected yet would redirect the client back to this node.
-        if app.store.status().role != Role::Leader || Instant::now() + RETRY_DELAY >= deadline {
+        if app.store.status().leader == Some(leader.node)
+            || !app.store.wait_for_leader_change(&leadership, deadline).await
+        {
             return Err(redirect_error(app, &leader, uri));
         }
-        tokio::time::sleep(RETRY_DELAY).await;
     }
-    Ok(())
 }
 
 /// The attempts to send one request.
