@@ -125,6 +125,53 @@ fn a_follower_with_a_rolled_back_directory_is_detected_and_rejoins() {
     assert_rejoins(&mut cluster, victim);
 }
 
+/// Starts a single voter, and waits until it has committed an entry.
+fn lead_alone(node: &mut Node) {
+    node.start();
+    eventually("the node leads alone", WAIT_TIMEOUT, || {
+        node.try_send(&get("/v1/kv/before0")).ok().filter(|read| read.status == 200)
+    });
+}
+
+#[test]
+fn a_single_voters_fork_is_detected_in_any_term_and_never_reaches_its_learner() {
+    // Without a restart, the fork has the term of the entries that it has lost.
+    for restarts in [0, 3] {
+        let mut cluster = Cluster::start(1, &["--segment-size-bytes", "4194304"]);
+        write(&cluster, "before");
+        let learner = cluster.add_joiner(&[0], &["--join-as", "learner"]);
+        cluster.nodes[learner].start();
+        cluster.wait_until_ready();
+        let old = copy_data_dir(&mut cluster, 0);
+        for _ in 0..2 {
+            let position = cluster.add_joiner(&[0], &[]);
+            cluster.nodes[position].start();
+        }
+        eventually("a failure is tolerated", WAIT_TIMEOUT, || tolerates_one_failure(&cluster));
+        cluster.wait_all_caught_up();
+        cluster.nodes[1..].iter_mut().for_each(Node::pause);
+        cluster.nodes[0].kill();
+        restore_data_dir(&cluster.nodes[0], &old);
+        lead_alone(&mut cluster.nodes[0]);
+        for _ in 0..restarts {
+            cluster.nodes[0].stop();
+            lead_alone(&mut cluster.nodes[0]);
+        }
+        for _ in 0..30 {
+            cluster.nodes[0].send(&put("/v1/kv/fork", "v")).expect_status(200);
+        }
+        cluster.nodes[1..].iter_mut().for_each(Node::resume);
+        eventually("the node has rejoined", WAIT_TIMEOUT, || {
+            raft_id(&cluster.nodes[0]).filter(|id| *id >= FIRST_JOINER_ID)
+        });
+        cluster.wait_all_caught_up();
+        for node in &cluster.nodes {
+            node.send(&get("/v1/kv/fork?consistency=stale")).expect_status(404);
+        }
+        assert!(!cluster.nodes[learner].data_dir.join("quarantine").exists());
+    }
+}
+
 #[test]
 fn a_rollback_to_a_single_node_cluster_is_detected() {
     let mut cluster = Cluster::start(1, &["--segment-size-bytes", "4194304"]);
@@ -139,8 +186,24 @@ fn a_rollback_to_a_single_node_cluster_is_detected() {
     wait_until_progress_is_shared(&cluster);
     cluster.nodes[0].stop();
     restore_data_dir(&cluster.nodes[0], &old);
-    cluster.nodes[0].start();
+    // Before it hears from the others, the node commits entries that they do not have.
+    let leader = cluster.leader();
+    cluster.nodes[1..].iter_mut().for_each(Node::pause);
+    lead_alone(&mut cluster.nodes[0]);
+    cluster.nodes[0].stop();
+    lead_alone(&mut cluster.nodes[0]);
+    // The member that reports the loss may not lead afterwards.
+    cluster.nodes[leader].resume();
+    eventually("the loss is detected", WAIT_TIMEOUT, || {
+        cluster.nodes[0].log_text().contains("entries_lost").then_some(())
+    });
+    cluster.nodes[leader].kill();
+    cluster.nodes[3 - leader].resume();
+    cluster.nodes[leader].start();
     assert_rejoins(&mut cluster, 0);
+    for node in &cluster.nodes[1..] {
+        assert!(!node.log_text().contains("entries_lost"), "{} has lost nothing", node.name);
+    }
 }
 
 #[test]

@@ -89,6 +89,9 @@ pub(crate) struct DurabilityReport {
     pub(crate) url: String,
     /// The voters in its log: one set, or two while the voters change.
     pub(crate) voters: Vec<BTreeSet<u64>>,
+    /// The term and the index of the newest membership that it has applied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) membership: Option<(u64, u64)>,
     /// The newest leader that the node has followed. It may be the node itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) leader: Option<TermLeader>,

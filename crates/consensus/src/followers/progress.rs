@@ -13,7 +13,7 @@
 //! - `last_acked_entries` has only committed entries, and never goes back. Another leader may
 //!   truncate entries that are not committed.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -63,6 +63,8 @@ pub struct ProgressTracker {
     /// This node's vote requests and their responses.
     pub(crate) votes: VoteHistory,
     pub(crate) links: Links,
+    /// Members that get no Raft message, because this node's log may be an old copy.
+    pub(crate) suspended: Mutex<BTreeSet<RaftId>>,
     table: Mutex<ProgressTable>,
     /// Counts acknowledgements, so that waiting writes are checked again.
     changed: watch::Sender<u64>,
@@ -143,7 +145,14 @@ impl Default for ProgressTracker {
     fn default() -> Self {
         let (appended, table) = (AppendHistory::default(), Mutex::default());
         let (votes, links) = (VoteHistory::default(), Links::default());
-        Self { appended, votes, links, table, changed: watch::Sender::new(0) }
+        Self {
+            appended,
+            votes,
+            links,
+            suspended: Mutex::default(),
+            table,
+            changed: watch::Sender::new(0),
+        }
     }
 }
 

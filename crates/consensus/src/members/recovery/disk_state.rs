@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bitacora_peer::Rpc;
-use bitacora_types::{Index, RaftId};
+use bitacora_types::{Index, Position, RaftId};
 
 use crate::identity::Identity;
 
@@ -51,8 +51,8 @@ impl DiskIntegrity {
 /// Entries that a node had acknowledged and that its disk has lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LostEntries {
-    /// The node had acknowledged all entries up to this index.
-    pub acknowledged: Index,
+    /// The node had acknowledged all entries up to this one.
+    pub acknowledged: Position,
     /// The last entry of its log when the loss was found.
     pub last: Option<Index>,
 }
@@ -61,19 +61,22 @@ impl LostEntries {
     /// The number of lost entries; at least one.
     pub fn count(&self) -> u64 {
         let has = self.last.map_or(0, |last| last.next().get());
-        self.acknowledged.next().get().saturating_sub(has).max(1)
+        self.acknowledged.index.next().get().saturating_sub(has).max(1)
     }
 }
 
 impl fmt::Display for LostEntries {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let last =
-            self.last.map_or_else(|| "is empty".to_owned(), |last| format!("ends at {last}"));
+        let last = match self.last {
+            None => "is empty".to_owned(),
+            Some(last) if last < self.acknowledged.index => format!("ends at {last}"),
+            Some(_) => "has other entries in their place".to_owned(),
+        };
         write!(
             f,
             "this node's disk has lost entries that the node had acknowledged: it had acknowledged \
              all entries up to {}, but its log {last}",
-            self.acknowledged
+            self.acknowledged.index
         )
     }
 }

@@ -8,6 +8,9 @@
 //!   leader that has responded. Enough means: with this node they are a majority.
 //! - If its disk lacks what it had acknowledged, it no longer takes part. It asks whether the
 //!   cluster works without it, and joins again (`rejoin`).
+//! - A single voter needs no response to lead, so an old copy of it forks the log, perhaps in a
+//!   term that it has used before. It sends nothing to a learner until that one has responded, and
+//!   it recognizes the fork by a committed membership that it does not have.
 //!
 //! # Invariants
 //! - A node may lose entries that it had not acknowledged, or that a later leader replaced.
@@ -18,9 +21,10 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bitacora_os::lock;
 use bitacora_peer::{Refusal, RefusalReason, Rpc};
 use bitacora_tasks::OnError;
-use bitacora_types::{NodeUrl, Position, RaftId};
+use bitacora_types::{NodeUrl, Position, RaftId, Term};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -32,8 +36,8 @@ use crate::control::{
 };
 use crate::members::Cluster;
 use crate::members::addresses::RemovalReason;
-use crate::raft::checked_position;
 use crate::raft::error::StartError;
+use crate::raft::{StoredMembership, checked_position};
 use crate::status::Role;
 
 /// Interval between a leader's durability reports.
@@ -77,7 +81,8 @@ impl Cluster {
             return Ok(());
         }
         if self.inner.may_be_single_voter.load(Ordering::Relaxed) {
-            if self.inner.raft.is_single_voter().await {
+            if self.inner.raft.query_membership().await.is_some_and(|it| self.is_single_voter(&it))
+            {
                 // This node elects itself. But the sender shows that other members have joined, so
                 // this node's disk is an older copy. Until the sender tells this node what it had
                 // acknowledged, this node must not mix its entries with those of others.
@@ -127,7 +132,7 @@ impl Cluster {
                 };
                 (pause, round_timeout) =
                     ((pause * 2).min(BACKOFF_MAX), (round_timeout * 2).min(ROUND_TIMEOUT_MAX));
-                if is_intact {
+                if is_intact && !this.has_suspended_members() {
                     round_timeout = ROUND_TIMEOUT_MIN;
                 }
                 // Cancel-safe. A change means that another member has just started: ask it now.
@@ -157,9 +162,7 @@ impl Cluster {
                 self.confirm_disk_if_quorum().await;
             }
             DiskIntegrity::Lost(lost) => {
-                if let Some(upto) = raft.followers().last_acked_entry_of(self.inner.identity.node) {
-                    self.rejoin_if_safe(&lost.to_string(), Some(upto)).await;
-                }
+                self.rejoin_if_safe(&lost.to_string(), Some(lost.acknowledged)).await;
             }
         }
     }
@@ -185,18 +188,49 @@ impl Cluster {
     fn record_reporter(&self, node: RaftId, voters: VoterSets) {
         self.inner.disk_integrity.send_if_modified(|disk| match disk {
             DiskIntegrity::Unconfirmed(reports) => reports.insert(node, voters).is_none(),
-            DiskIntegrity::Intact | DiskIntegrity::Withdrawn | DiskIntegrity::Lost(_) => false,
+            DiskIntegrity::Intact => {
+                lock(&self.inner.raft.followers().suspended).remove(&node);
+                false
+            }
+            DiskIntegrity::Withdrawn | DiskIntegrity::Lost(_) => false,
         });
+    }
+
+    fn has_suspended_members(&self) -> bool {
+        let (raft, status) = (&self.inner.raft, self.inner.raft.status());
+        lock(&raft.followers().suspended).iter().any(|node| status.member(*node).is_some())
+    }
+
+    /// Sends no Raft message to the other members, unless they have reported.
+    fn suspend_members(&self, members: &StoredMembership, has_reported: impl Fn(&RaftId) -> bool) {
+        let all = members.nodes().map(|(id, _)| RaftId::new(*id));
+        let others = all.filter(|node| *node != self.inner.identity.node && !has_reported(node));
+        lock(&self.inner.raft.followers().suspended).extend(others);
+    }
+
+    fn is_single_voter(&self, membership: &StoredMembership) -> bool {
+        membership.voter_ids().eq([self.inner.identity.node.get()])
+    }
+
+    /// The reporter's committed membership, if this node is a single voter and lacks it. Nothing
+    /// is committed without a single voter, so this node had acknowledged it.
+    async fn lost_membership(&self, report: &DurabilityReport) -> Option<Position> {
+        let (term, index) = report.membership?;
+        let lacks = |own: &StoredMembership| own.log_id().is_none_or(|own| own.index < index);
+        // The status may lag, but spares a query for nearly every report.
+        if !lacks(&self.inner.raft.effective_membership()) {
+            return None;
+        }
+        let own = self.inner.raft.query_membership().await?;
+        checked_position(term, index).filter(|_| self.is_single_voter(&own) && lacks(&own))
     }
 
     /// What this node knows about all disks.
     pub(crate) fn durability_report(&self) -> DurabilityReport {
         let raft = &self.inner.raft;
         let ids = |voters: BTreeSet<RaftId>| voters.into_iter().map(RaftId::get).collect();
-        let elected = |(term, node): (bitacora_types::Term, RaftId)| TermLeader {
-            term: term.get(),
-            raft_id: node.get(),
-        };
+        let elected =
+            |(term, node): (Term, RaftId)| TermLeader { term: term.get(), raft_id: node.get() };
         let acknowledged = |(node, upto): (RaftId, Position)| Acknowledgement {
             raft_id: node.get(),
             term: upto.term.get(),
@@ -206,6 +240,10 @@ impl Cluster {
             raft_id: self.inner.identity.node.get(),
             url: self.inner.advertised.url().to_string(),
             voters: raft.voter_sets().into_iter().map(ids).collect(),
+            membership: raft
+                .committed_membership()
+                .log_id()
+                .map(|at| (at.leader_id.term, at.index)),
             leader: raft.last_known_leader().map(elected),
             acknowledged: raft
                 .followers()
@@ -219,20 +257,20 @@ impl Cluster {
     /// Records what another member knows, and checks this node's disk against it.
     pub(crate) async fn handle_durability_report(&self, report: &DurabilityReport) {
         let (raft, me) = (&self.inner.raft, self.inner.identity.node);
-        let committed = raft.committed();
+        if let Some(upto) = self.lost_membership(report).await {
+            return self.mark_entries_lost(upto, report);
+        }
         let acknowledged = report.acknowledged.iter().filter_map(|it| {
             let upto = checked_position(it.term, it.index)?;
             Some((RaftId::new(it.raft_id), upto))
         });
         let (mine, others): (Vec<_>, Vec<_>) = acknowledged.partition(|(node, _)| *node == me);
-        // This node passes on only what it knows to be committed.
-        let known = |(node, upto): (RaftId, Position)| Some((node, upto.min(committed?)));
-        raft.followers().merge_acknowledged(others.into_iter().filter_map(known));
         for (_, upto) in mine {
             if raft.is_entry_missing(upto).await {
                 return self.mark_entries_lost(upto, report);
             }
         }
+        self.merge_committed(others, report.leader);
         // A disk that lost entries may have lost votes too. This node votes again for the leader
         // that was elected then, and so for no other node in that term.
         if let Some(leader) = report.leader
@@ -248,11 +286,28 @@ impl Cluster {
         self.record_reporter(RaftId::new(report.raft_id), voters);
     }
 
+    /// Records what other members have acknowledged, as far as this node knows it to be committed.
+    /// `leader` is that of the reporter.
+    fn merge_committed(&self, acknowledged: Vec<(RaftId, Position)>, leader: Option<TermLeader>) {
+        let raft = &self.inner.raft;
+        let Some(committed) = raft.committed() else { return };
+        // Old copies of disks may have elected a leader of their own. A member that is ahead then
+        // lacks this node's last entry, and must not be told that it has lost that entry.
+        let leader = leader.map(|it| (Term::new(it.term), RaftId::new(it.raft_id)));
+        let is_same_log = leader.is_some() && leader == raft.last_known_leader();
+        let is_older = |at: &Position| at.term <= committed.term && at.index <= committed.index;
+        let known = acknowledged.into_iter().filter(|(_, upto)| is_same_log || is_older(upto));
+        raft.followers().merge_acknowledged(known.map(|(node, upto)| (node, upto.min(committed))));
+    }
+
     /// Lets this node vote if enough members have responded: with this node they must be a
     /// majority, and during a change a majority of both sets of voters. The voters in this node's
     /// log may be outdated, so a majority of the voters that another member knows is enough too.
     async fn confirm_disk_if_quorum(&self) {
-        let Some(mut sets) = self.inner.raft.query_voter_sets().await else { return };
+        let Some(membership) = self.inner.raft.query_membership().await else { return };
+        let sets = membership.membership().get_joint_config().iter();
+        let mut sets: VoterSets =
+            sets.map(|ids| ids.iter().copied().map(RaftId::new).collect()).collect();
         if sets.is_empty() {
             // The log contains no membership yet.
             let members = self.inner.identity.members.iter().map(|member| member.node);
@@ -268,6 +323,9 @@ impl Cluster {
             let known = std::iter::once(&sets).chain(reports.values().filter(|it| !it.is_empty()));
             let is_enough = known.into_iter().any(|sets| sets.iter().all(is_majority));
             if is_enough {
+                if self.is_single_voter(&membership) {
+                    self.suspend_members(&membership, |node| reports.contains_key(node));
+                }
                 *disk = DiskIntegrity::Intact;
                 // Under the lock: if a loss is found at the same time, the loss wins.
                 self.inner.raft.allow_elections(true);
@@ -280,37 +338,41 @@ impl Cluster {
         let raft = &self.inner.raft;
         raft.followers().merge_acknowledged([(self.inner.identity.node, upto)]);
         // An old copy may be from a time when this node was the only member: then it knows no other
-        // address.
-        if self.peer_urls().is_empty()
+        // address. It keeps that of every reporter, because only the leader lets it rejoin.
+        let reporter = RaftId::new(report.raft_id);
+        if raft.address_book().resolve(reporter).is_none()
             && let Ok(url) = report.url.parse()
         {
-            raft.address_book().record_observed(RaftId::new(report.raft_id), &url);
+            raft.address_book().record_observed(reporter, &url);
         }
         let lost = LostEntries {
-            acknowledged: upto.index,
+            acknowledged: upto,
             last: raft.wal().bounds().last.or(raft.view().applied().map(|at| at.index)),
         };
+        let membership = raft.effective_membership();
         let is_new = self.inner.disk_integrity.send_if_modified(|disk| {
-            let is_new = !matches!(disk, DiskIntegrity::Lost(_));
-            if is_new {
-                *disk = DiskIntegrity::Lost(lost);
-                raft.allow_elections(false);
+            if let DiskIntegrity::Lost(known) = disk {
+                known.acknowledged = known.acknowledged.max(upto);
+                return false;
             }
-            is_new
+            *disk = DiskIntegrity::Lost(lost);
+            raft.allow_elections(false);
+            self.suspend_members(&membership, |_| false);
+            true
         });
         if !is_new {
             return;
         }
-        let status = raft.status();
-        if matches!(status.role, Role::Leader | Role::Candidate) && status.members.len() > 1 {
-            // Members that lost the same entries elected it. It must send nothing more. After a
-            // restart it takes part only as far as this module allows.
+        let is_active = matches!(raft.status().role, Role::Leader | Role::Candidate);
+        if is_active && !self.is_single_voter(&membership) {
+            // Members that lost the same entries elected it. After a restart it takes part only as
+            // far as this module allows. A single voter would elect itself again.
             self.inner.removal.send_replace(Some(RemovalReason::ElectedWithLostEntries));
         }
         raft.context().metrics.wal.lost_entries.set(lost.count());
         tracing::error!(
             event = "entries_lost",
-            acknowledged = lost.acknowledged.get(),
+            acknowledged = upto.index.get(),
             last = lost.last.map(bitacora_types::Index::get),
             "{lost}. It takes no part in the cluster until it has joined again with an empty disk. \
              It does so by itself as soon as the cluster works without it"

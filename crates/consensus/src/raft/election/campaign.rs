@@ -1,6 +1,7 @@
 //! openraft's elections, for `leadership` and `members`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use crate::raft::codec;
 use crate::raft::network::messages;
 use crate::raft::node::Raft;
-use crate::raft::types::{LogId, MemberNode, TypeConfig, Vote, log_id};
+use crate::raft::types::{LogId, MemberNode, StoredMembership, TypeConfig, Vote, log_id};
 
 /// openraft has stopped, which [`Raft::failed`] reports.
 pub(crate) struct RaftStopped;
@@ -116,21 +117,12 @@ impl Raft {
         self.inner.openraft.with_raft_state(term).await.ok().map(Term::new)
     }
 
-    /// The voters of the newest membership in this node's log, from openraft itself: the status is
-    /// empty until openraft's first report.
-    pub(crate) async fn query_voter_sets(&self) -> Option<Vec<BTreeSet<RaftId>>> {
-        let sets = |state: &openraft::RaftState<TypeConfig>| {
-            let sets = state.membership_state.effective().membership().get_joint_config().iter();
-            sets.map(|voters| voters.iter().map(|id| RaftId::new(*id)).collect()).collect()
-        };
-        self.inner.openraft.with_raft_state(sets).await.ok()
-    }
-
-    /// Whether this node is the only voter in its log.
-    pub(crate) async fn is_single_voter(&self) -> bool {
-        let me = self.inner.context.me.node;
-        let sets = self.query_voter_sets().await.unwrap_or_default();
-        !sets.is_empty() && sets.iter().flatten().all(|voter| *voter == me)
+    /// The newest membership in this node's log, from openraft itself: the status is empty until
+    /// openraft's first report.
+    pub(crate) async fn query_membership(&self) -> Option<Arc<StoredMembership>> {
+        let effective =
+            |state: &openraft::RaftState<TypeConfig>| state.membership_state.effective().clone();
+        self.inner.openraft.with_raft_state(effective).await.ok()
     }
 
     /// Whether this node's cluster is initialized.

@@ -3,11 +3,11 @@
 //!
 //! openraft creates several clients for each follower. They share the metrics.
 
-use std::future::Future;
+use std::future::{Future, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bitacora_os::process;
+use bitacora_os::{lock, process};
 use bitacora_peer::{Message, PeerError, Rpc, envelope};
 use bitacora_telemetry::metrics::{AckResult, Label, MissReason, OkOrError, SnapshotOp};
 use bitacora_telemetry::{PeerMetrics, Span};
@@ -135,6 +135,10 @@ impl PeerClient {
         body: &[u8],
         timeout: Duration,
     ) -> Call {
+        if lock(&self.shared.followers.suspended).contains(&self.target) {
+            let why = "it has not confirmed this node's log since this node started";
+            return Box::pin(ready(Err(PeerError::Unreachable(why.to_owned()))));
+        }
         let body = envelope::seal(self.shared.context.me, self.target, body);
         let sealed = Message { rpc, body, trace: span.context() };
         let transport = &self.shared.context.transport;
