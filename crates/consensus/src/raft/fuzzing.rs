@@ -103,7 +103,7 @@ pub(crate) fn check_snapshot_receive(mut input: &[u8]) {
     else {
         return;
     };
-    let receiver = SnapshotReceiver::new(snapshots.clone());
+    let receiver = SnapshotReceiver::new(snapshots.clone(), std::time::Duration::ZERO);
     while !input.is_empty() {
         let message = Bytes::copy_from_slice(take_length_prefixed(&mut input));
         let Ok(chunk) = messages::decode_chunk(message) else { continue };

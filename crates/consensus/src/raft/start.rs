@@ -80,7 +80,7 @@ impl Raft {
         let openraft = openraft.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
         let raft = Self {
             inner: Arc::new(Inner {
-                context,
+                context: context.clone(),
                 metrics: openraft.metrics(),
                 openraft,
                 log,
@@ -91,7 +91,7 @@ impl Raft {
                 gate: ProposalGate::default(),
                 confirmations: ReadBarriers::default(),
                 read_index_requests: ReadBarriers::default(),
-                incoming: SnapshotReceiver::new(snapshots),
+                incoming: SnapshotReceiver::new(snapshots, context.os.clock.monotonic()),
                 transfers: IncomingTransfers::default(),
                 recent_writes: RecentWrites::default(),
             }),

@@ -52,8 +52,8 @@ pub(crate) struct SnapshotReceiver {
 struct ReceiverState {
     snapshots: SnapshotStore,
     stage: Stage,
-    /// Number of snapshots that were started. Makes the names of their files unique.
-    started_count: u64,
+    /// Makes the name of each file unique.
+    file_number: u64,
 }
 
 enum Stage {
@@ -75,10 +75,12 @@ pub(crate) enum ChunkOutcome {
 }
 
 impl SnapshotReceiver {
-    /// Stores incoming snapshots in the directory of `snapshots`.
-    pub(crate) fn new(snapshots: SnapshotStore) -> Self {
-        let receiving =
-            Mutex::new(ReceiverState { snapshots, stage: Stage::Idle, started_count: 0 });
+    /// Stores incoming snapshots in the directory of `snapshots`. `now` is the monotonic clock.
+    pub(crate) fn new(snapshots: SnapshotStore, now: Duration) -> Self {
+        // After a restart within the process, a request may still hold the previous receiver, which
+        // removes its file when it is dropped.
+        let file_number = u64::try_from(now.as_nanos()).unwrap_or_default();
+        let receiving = Mutex::new(ReceiverState { snapshots, stage: Stage::Idle, file_number });
         Self { receiving, progress: Arc::new(watch::Sender::new(None)) }
     }
 
@@ -128,8 +130,8 @@ impl ReceiverState {
             other if is_first => {
                 // First, because the next snapshot needs the space.
                 abandon(other);
-                self.started_count = self.started_count.wrapping_add(1);
-                self.snapshots.create_partial(self.started_count, id.total)?
+                self.file_number = self.file_number.wrapping_add(1);
+                self.snapshots.create_partial(self.file_number, id.total)?
             }
             other => {
                 self.stage = other;
@@ -249,9 +251,12 @@ mod tests {
     const DIR: &str = "/data";
 
     fn incoming(disk: &MemDisk) -> SnapshotReceiver {
-        SnapshotReceiver::new(
-            SnapshotStore::open(Arc::new(disk.clone()), Path::new(DIR), u64::MAX).unwrap().0,
-        )
+        incoming_since(disk, Duration::ZERO)
+    }
+
+    fn incoming_since(disk: &MemDisk, now: Duration) -> SnapshotReceiver {
+        let opened = SnapshotStore::open(Arc::new(disk.clone()), Path::new(DIR), u64::MAX);
+        SnapshotReceiver::new(opened.unwrap().0, now)
     }
 
     /// A chunk of a snapshot of ten bytes that covers the entries up to `last`.
@@ -270,6 +275,17 @@ mod tests {
 
     fn files(disk: &MemDisk) -> usize {
         disk.file_lengths().len()
+    }
+
+    #[test]
+    fn a_receiver_from_before_a_restart_does_not_remove_the_file_of_the_next_one() {
+        let disk = MemDisk::new();
+        let old = incoming(&disk);
+        next_offset(&old, &chunk(1, 9, 0, b"0123"));
+        let new = incoming_since(&disk, Duration::from_millis(1));
+        next_offset(&new, &chunk(1, 9, 0, b"0123"));
+        drop(old);
+        assert_eq!(files(&disk), 1);
     }
 
     #[test]
