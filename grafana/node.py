@@ -127,7 +127,7 @@ def log(dashboard):
         [Query(f"bitacora_storage_size_bytes{{{NODE}}}", "{{instance}} {{component}}")],
         "bytes",
         w=8,
-        overrides=secondary("snapshots"),
+        overrides=secondary("history"),
         soft_max=1048576,
     )
 
@@ -158,7 +158,7 @@ def state(dashboard):
     )
     dashboard.graph(
         "Key and value size",
-        "Size of all keys and values, and of their history. Both are held in memory.",
+        "Size of all keys and values, and of their history. Large values and history are on disk.",
         [
             Query(f"bitacora_key_value_bytes{{{NODE}}}", "{{instance}}"),
             Query(f"bitacora_history_size_bytes{{{NODE}}}", "{{instance}} history"),
@@ -170,7 +170,7 @@ def state(dashboard):
     dashboard.graph(
         "History age",
         "How far back watches can resume and reads can go. Kubernetes needs five minutes. The history "
-        "gets shorter when keys and values leave it less memory.",
+        "gets shorter at history_max_bytes, or when the disk is nearly full.",
         [
             Query(
                 f"time() - (bitacora_history_start_timestamp_seconds{{{NODE}}} > 0)",
@@ -180,6 +180,27 @@ def state(dashboard):
         "s",
         w=6,
         empty="no changes yet",
+    )
+    dashboard.graph(
+        "Value cache size",
+        "Large values and table indexes in memory. The cache shrinks as the index of keys grows.",
+        [Query(f"bitacora_value_cache_size_bytes{{{NODE}}}", "{{instance}}")],
+        "bytes",
+        w=12,
+        soft_max=1048576,
+    )
+    dashboard.graph(
+        "Value cache misses",
+        "Large values that were read from a file, per second.",
+        [
+            Query(
+                f"rate(bitacora_value_cache_misses_total{{{NODE}}}[$__rate_interval])",
+                "{{instance}}",
+            )
+        ],
+        "ops",
+        w=12,
+        soft_max=1,
     )
 
 

@@ -19,6 +19,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("wal_recovery", bitacora_wal::fuzzing::fuzz_recovery),
     ("peer_messages", bitacora_consensus::fuzzing::fuzz_messages),
     ("commands", bitacora_consensus::fuzzing::fuzz_state_machine),
+    ("tables", bitacora_storage::fuzzing::fuzz_tables),
     ("snapshots", bitacora_consensus::fuzzing::fuzz_data_files),
     ("etcd_snapshots", bitacora_etcd_snapshot::fuzzing::fuzz_database),
     ("http_inputs", api::fuzzing::fuzz_http_inputs),

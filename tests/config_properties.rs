@@ -71,7 +71,7 @@ fn config_toml(config: &Config) -> String {
     file
 }
 
-fn numeric_options(config: &Config) -> [(&'static str, u128); 17] {
+fn numeric_options(config: &Config) -> [(&'static str, u128); 18] {
     let (timing, log, limits) = (&config.timing, &config.log, &config.limits);
     [
         ("heartbeat_interval", timing.heartbeat_interval.as_millis()),
@@ -81,6 +81,7 @@ fn numeric_options(config: &Config) -> [(&'static str, u128); 17] {
         ("snapshot_entries", log.snapshot_entries.into()),
         ("snapshot_log_bytes", log.snapshot_log_bytes.into()),
         ("log_keep_bytes", log.keep_bytes.into()),
+        ("history_max_bytes", log.history_max_bytes.into()),
         ("history_max_age", log.history_max_age.as_millis()),
         ("disk_reserve_bytes", log.disk_reserve_bytes.into()),
         ("body_max_bytes", limits.body_max_bytes.into()),

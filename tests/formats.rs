@@ -199,9 +199,9 @@ fn golden_branches() -> Vec<(&'static str, Proposal)> {
 fn golden_state() -> State {
     let mut state = State::new();
     let at = |index| Position { term: Term::new(3), index: Index::new(index) };
-    state.apply(at(0), None);
+    state.apply(at(0), None).unwrap();
     for (index, (_, proposal)) in (1..).zip(all_proposals()) {
-        state.apply(at(index), Some(proposal));
+        state.apply(at(index), Some(proposal)).unwrap();
     }
     state
 }
@@ -220,7 +220,9 @@ fn all_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
 }
 
 fn encode_snapshot(state: &State, extra: &[u8]) -> Vec<u8> {
-    snapshot::encode(state.current(), extra).flatten().collect()
+    snapshot::encode(state.current(), extra, snapshot::Form::Checkpoint)
+        .flat_map(Result::unwrap)
+        .collect()
 }
 
 #[test]
@@ -242,21 +244,17 @@ fn snapshots_match_the_golden_files() {
         let encoded = encode_snapshot(state, extra);
         let golden = golden(name, &encoded);
         assert_eq!(encoded, golden, "{name}: the bytes have changed");
-        let (decoded, decoded_extra) = snapshot::decode(&*golden, u64::MAX).unwrap();
+        let (decoded, decoded_extra) = snapshot::decode(&*golden, snapshot::in_turn).unwrap();
         assert_eq!(decoded.current(), state.current(), "{name}");
         assert_eq!(decoded.current().format(), state.current().format(), "{name}");
         assert_eq!(decoded_extra, extra, "{name}");
-        let is_valid = |bytes: &[u8]| {
-            snapshot::has_valid_checksum(bytes.chunks(7).map(|it| Ok(it.to_vec().into()))).unwrap()
-        };
-        assert!(is_valid(&golden) && !is_valid(&golden[1..]), "{name}");
     }
 }
 
 #[test]
 fn the_state_hash_does_not_change() {
-    assert_eq!(State::new().current().hash().to_string(), "fff4642da7a7fffaf2a49b8a29e8f9fd");
-    assert_eq!(golden_state().current().hash().to_string(), "7ac0dd0cb4a188f6843be0f330b3ec6a");
+    assert_eq!(State::new().current().hash().to_string(), "56ef1168b54cb41c6ffd1a7fc36663f4");
+    assert_eq!(golden_state().current().hash().to_string(), "d130b7f6b867cb542d2c1f4e096166b7");
 }
 
 #[test]
@@ -271,10 +269,10 @@ fn decode_errors_identify_the_invalid_field() {
     assert_eq!(decode(&|bytes| bytes[1] = 99), DecodeError::UnknownKind(99));
     assert_eq!(decode(&|bytes| bytes[17] = 4), DecodeError::UnknownPrecondition(4));
     assert_eq!(decode(&|bytes| bytes.push(0)), DecodeError::TrailingBytes(1));
-    let newer = decode(&|bytes| bytes[0] = 10).to_string();
+    let newer = decode(&|bytes| bytes[0] = 11).to_string();
     assert_eq!(
         newer,
-        "the log has format 10, but this release reads only formats up to 9. Use a newer release"
+        "the log has format 11, but this release reads only formats up to 10. Use a newer release"
     );
 }
 
@@ -285,9 +283,9 @@ fn an_upgrade_raises_the_format_and_an_older_release_refuses_its_entry_and_later
     let upgrade = proposal(Command::Upgrade { format: next });
     assert_eq!(decode_proposal(&encode_proposal(&upgrade)), Err(too_new.into()));
     let mut state = State::new();
-    state.apply(Position { term: Term::new(1), index: Index::new(0) }, Some(upgrade));
+    state.apply(Position { term: Term::new(1), index: Index::new(0) }, Some(upgrade)).unwrap();
     assert_eq!(state.current().format(), next);
-    let refused = snapshot::decode(&*encode_snapshot(&state, b""), u64::MAX).unwrap_err();
+    let refused = snapshot::decode(&*encode_snapshot(&state, b""), snapshot::in_turn).unwrap_err();
     assert!(matches!(refused, snapshot::SnapshotError::Format(error) if error == too_new));
 }
 

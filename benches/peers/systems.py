@@ -100,6 +100,14 @@ class System:
         self.ports.append(port)
         self.peer_ports.append(peer_port)
 
+    def remove_announced_node(self):
+        wait_for("the removal of a member", lambda: self.remove_member() or True)
+        process = self.processes.pop()
+        process.kill()
+        process.wait()
+        del self.ports[-1], self.peer_ports[-1]
+        shutil.rmtree(self.data(self.nodes))
+
     def spawn(self, node):
         log = self.directory / f"node{node + 1}.log"
         return Process([*self.command, *self.arguments(node)], log, os.environ)
@@ -198,11 +206,13 @@ class Bitacora(System):
         first, own = (f"http://127.0.0.1:{self.ports[number]}" for number in (0, node))
         return "--join", first, "--advertise", own
 
-    def history_mib(self):
+    def metric(self, name):
+        """The sum of the series of the first node that match this pattern."""
         metrics = http("GET", self.ports[0], "/metrics")
-        return float(re.search(r"^bitacora_history_size_bytes (\S+)$", metrics, re.M)[1]) / (
-            1 << 20
-        )
+        return sum(map(float, re.findall(rf"^bitacora_{name} (\S+)$", metrics, re.M)))
+
+    def remove_member(self):
+        http("DELETE", self.ports[0], f"/v1/cluster/members/node{self.nodes + 1}")
 
     def find_leader(self):
         return next(
@@ -257,10 +267,14 @@ class Etcd(System):
         super().announce_node()
         member = {"peerURLs": [f"http://127.0.0.1:{self.peer_ports[-1]}"]}
         # etcd refuses this in the first seconds after a start.
-        wait_for(
+        added = wait_for(
             "a new member of etcd",
             lambda: http("POST", self.ports[0], "/v3/cluster/member/add", member),
         )
+        self.added_id = json.loads(added)["member"]["ID"]
+
+    def remove_member(self):
+        http("POST", self.ports[0], "/v3/cluster/member/remove", {"ID": self.added_id})
 
     def find_leader(self):
         for port in self.ports:

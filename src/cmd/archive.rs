@@ -1,7 +1,7 @@
 //! Reads what `restore` and `backup verify` take: a backup, or a snapshot of etcd.
 
 use std::fs::{File, Metadata};
-use std::io::{self, BufRead, BufReader, Cursor, IsTerminal, Read, Seek};
+use std::io::{self, BufRead, BufReader, IsTerminal, Read, Seek};
 use std::path::{Path, PathBuf};
 
 use bitacora_cli::error::CliError;
@@ -9,8 +9,8 @@ use bitacora_cli::output;
 use bitacora_cli::progress::Progress;
 use bitacora_consensus::archive::backup::{BackupError, SnapshotError, VerifiedBackup};
 use bitacora_etcd_snapshot::{self as etcd, Import};
-use bitacora_os::process;
-use bitacora_state::State;
+
+use bitacora_state::{State, ValueSink};
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use serde_json::{Value as Json, json};
 
@@ -28,22 +28,27 @@ pub(super) enum HashCheck {
 }
 
 impl HashCheck {
-    fn import(self, file: impl Read + Seek) -> Result<Import, etcd::Error> {
+    fn import(
+        self,
+        file: impl Read + Seek,
+        values: &mut dyn ValueSink,
+    ) -> Result<Import, etcd::Error> {
         match self {
-            Self::Required => etcd::import(file),
-            Self::Skipped => etcd::import_unverified(file),
+            Self::Required => etcd::import(file, values),
+            Self::Skipped => etcd::import_unverified(file, values),
         }
     }
 }
 
 /// Reads and checks a backup, with or without loading its state.
-type Decode<B> = fn(&mut dyn BufRead) -> Result<B, BackupError>;
+type Decode<B> = fn(&mut dyn BufRead, &mut dyn ValueSink) -> Result<B, BackupError>;
 
 impl<B> Archive<B> {
-    /// Reads and checks a whole file, or stdin.
+    /// Reads and checks a whole file, or stdin. An etcd snapshot from a pipe is copied to `temp_dir`.
     pub(super) fn read(
         path: &Path,
         hash_check: HashCheck,
+        (values, temp_dir): (&mut dyn ValueSink, &Path),
         decode: Decode<B>,
     ) -> Result<Self, CliError> {
         let failed = |error| read_error(path, error);
@@ -62,27 +67,26 @@ impl<B> Archive<B> {
         let metadata = file.as_ref().and_then(|it| it.metadata().ok());
         let length = metadata.filter(Metadata::is_file).map(|it| it.len());
         if !etcd::has_signature(&start) {
-            return read_backup(path, start.as_slice().chain(reader), length, decode)
-                .map(Self::Backup);
+            return read_backup(path, start.as_slice().chain(reader), length, |it| {
+                decode(it, values)
+            })
+            .map(Self::Backup);
         }
-        // Only the whole file shows how much of it is old revisions.
-        if let Some(limit) = process::cgroup_memory_limit_bytes().filter(|it| length > Some(it / 4))
-        {
-            output::print_stderr(&format!(
-                "bitacora: warning: the snapshot may be too large for the memory limit of {} MiB",
-                limit >> 20
-            ));
-        }
-        let imported = match file.as_ref().filter(|_| length.is_some()) {
-            Some(file) => hash_check.import(file),
+        let imported = if let Some(file) = file.as_ref().filter(|_| length.is_some()) {
+            hash_check.import(file, values)
+        } else {
             // A pipe cannot seek.
-            None => reader
-                .read_to_end(&mut start)
-                .map_err(Into::into)
-                .and_then(|_| hash_check.import(Cursor::new(start))),
+            let copy = tempfile::tempfile_in(temp_dir).and_then(|mut copy| {
+                io::copy(&mut start.as_slice().chain(reader), &mut copy).map(|_| copy)
+            });
+            let failed = |error| {
+                CliError::io(format!("cannot copy the snapshot to {}", temp_dir.display()), error)
+            };
+            hash_check.import(copy.map_err(failed)?, values)
         };
         imported.map(Box::new).map(Self::Etcd).map_err(|error| match error {
             etcd::Error::Read(error) => failed(error),
+            etcd::Error::Store(error) => store_error(error),
             etcd::Error::Corrupt(_) | etcd::Error::NoHash => corrupt(path, &error),
             etcd::Error::Unsupported { .. } => {
                 CliError::Other(format!("{}: {error}", display_name(path)))
@@ -105,10 +109,11 @@ pub(super) fn read_backup<B>(
     path: &Path,
     reader: impl Read,
     length: Option<u64>,
-    decode: Decode<B>,
+    decode: impl FnOnce(&mut dyn BufRead) -> Result<B, BackupError>,
 ) -> Result<B, CliError> {
     let reader = Progress::bytes("verifying", length).wrap_read(reader);
     decode(&mut BufReader::with_capacity(1 << 20, reader)).map_err(|error| match error {
+        BackupError::Snapshot(SnapshotError::Store(error)) => store_error(error),
         error if error.is_corruption() => corrupt(path, &error),
         BackupError::Read(error) | BackupError::Snapshot(SnapshotError::Read(error)) => {
             read_error(path, error)
@@ -132,6 +137,10 @@ pub(super) fn describe_import(import: &Import) -> (String, Json) {
         text,
         json!({"revision": revision.get(), "keys": keys, "leases": leases, "left_out": left_out}),
     )
+}
+
+fn store_error(error: io::Error) -> CliError {
+    CliError::io("cannot write to the data directory", error)
 }
 
 fn read_error(path: &Path, error: io::Error) -> CliError {

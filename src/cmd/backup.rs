@@ -17,9 +17,11 @@ use bitacora_client::tools::Download;
 use bitacora_client::{Error, Method, Request};
 use bitacora_consensus::archive::backup::{Backup, BackupSummary, verify};
 use bitacora_consensus::identity;
+use bitacora_consensus::raft::Salvage;
 use bitacora_etcd_snapshot::Import;
 use bitacora_os::Os;
 use bitacora_os::disk::{Disk, SystemDisk};
+use bitacora_state::DiscardValues;
 use bytes::Bytes;
 
 use super::archive::{
@@ -46,6 +48,9 @@ pub struct BackupArgs {
     /// Read the data directory of a stopped node instead of asking a running one
     #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["stale", "curl"])]
     data_dir: Option<PathBuf>,
+    /// With --data-dir: leave out the keys whose values are damaged, and list them
+    #[arg(long, requires = "data_dir")]
+    skip_damaged: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -69,7 +74,9 @@ enum BackupCommand {
 pub async fn backup(args: BackupArgs) -> Result<Exit, CliError> {
     match (&args.command, &args.file) {
         (Some(BackupCommand::Verify { file, output }), _) => {
-            match Archive::read(file, HashCheck::Required, |it| verify(it))? {
+            let (values, temp_dir) = (&mut DiscardValues::default(), std::env::temp_dir());
+            match Archive::read(file, HashCheck::Required, (values, &temp_dir), |it, _| verify(it))?
+            {
                 Archive::Backup(backup) => print_summary(file, &backup, *output),
                 Archive::Etcd(import) => print_import(file, &import, *output),
             }
@@ -98,6 +105,8 @@ async fn save(args: &BackupArgs, file: &Path) -> Result<Exit, CliError> {
         let file = file.display();
         return Err(CliError::Other(format!("{file} already exists; --force replaces it")));
     }
+    // The values are read while the backup is written.
+    let _lock = args.data_dir.as_deref().map(lock_data_dir).transpose()?;
     let source = match &args.data_dir {
         Some(dir) if is_inside(file, dir) => {
             let (file, dir) = (file.display(), dir.display());
@@ -105,7 +114,7 @@ async fn save(args: &BackupArgs, file: &Path) -> Result<Exit, CliError> {
                 "{file} belongs to the node: write outside {dir}"
             )));
         }
-        Some(dir) => Source::Files(Box::new(read_data_dir(dir)?)),
+        Some(dir) => Source::Files(Box::new(read_data_dir(dir, args.skip_damaged)?)),
         None => Source::Node(Box::new(start_download(args, &request).await?)),
     };
     if is_stdio(file) {
@@ -162,8 +171,21 @@ fn is_inside(file: &Path, dir: &Path) -> bool {
     file.starts_with(dir)
 }
 
-fn read_data_dir(dir: &Path) -> Result<Backup, CliError> {
-    let (os, _lock, name) = (Os::system(), lock_data_dir(dir)?, dir.display());
+fn print_salvage(Salvage { lost_keys, first_uncertain }: &Salvage) {
+    for key in lost_keys {
+        output::print_stderr(&format!("skipped the damaged key {:?}", key.to_string_lossy()));
+    }
+    if let Some(index) = first_uncertain {
+        output::print_stderr(&format!(
+            "bitacora: warning: from index {index} on, transactions have read damaged values as \
+             empty. One that compares such a value may have taken the other branch: check its keys"
+        ));
+    }
+}
+
+fn read_data_dir(dir: &Path, skip_damaged: bool) -> Result<Backup, CliError> {
+    let (os, mut salvage, name) =
+        (Os::system(), skip_damaged.then(Salvage::default), dir.display());
     let failed = |error: &dyn std::fmt::Display| {
         CliError::Other(format!("cannot read {name}: {error}. `bitacora check {name}` shows more"))
     };
@@ -171,7 +193,8 @@ fn read_data_dir(dir: &Path) -> Result<Backup, CliError> {
     let identity = identity::load(&*os.disk, dir).map_err(|error| failed(&error))?;
     let identity = identity.filter(|identity| identity.has_log).ok_or_else(empty)?;
     output::print_stderr(&format!("reading the snapshot and the log in {name}"));
-    let backup = Backup::from_files(&os, &identity, dir, &dir.join(LOG_DIR));
+    let backup = Backup::from_files(&os, &identity, dir, &dir.join(LOG_DIR), salvage.as_mut());
+    salvage.iter().for_each(print_salvage);
     match backup {
         Err(error) if error.is_corruption() => {
             Err(CliError::CorruptBackup { file: name.to_string(), reason: error.to_string() })
@@ -204,7 +227,11 @@ impl Source {
                     write(chunk)?;
                 }
             }
-            Self::Files(backup) => backup.chunks().try_for_each(write)?,
+            Self::Files(backup) => backup.chunks().try_for_each(|chunk| {
+                write(chunk.map_err(|error| {
+                    CliError::Other(format!("{error}; --skip-damaged leaves out such keys"))
+                })?)
+            })?,
         }
         to.flush().map_err(failed)
     }

@@ -7,8 +7,11 @@ use std::path::{Path, PathBuf};
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
 use bitacora_cli::output::{self, OutputFormat};
+use bitacora_cli::progress::Progress;
+use bitacora_consensus::error::StartError;
 use bitacora_consensus::identity::{self, Identity};
-use bitacora_consensus::raft::snapshot::inspect;
+use bitacora_consensus::raft::snapshot::inspect::{self, SnapshotReport};
+use bitacora_os::Os;
 use bitacora_os::disk::{Disk, SystemDisk};
 use bitacora_types::Index;
 use bitacora_wal::{Report, SegmentReport, TornTail, Verdict};
@@ -85,8 +88,9 @@ pub fn check(args: &CheckArgs) -> Result<Exit, CliError> {
     let (disk, _lock) = (SystemDisk, lock_data_dir(&args.dir)?);
     let identity = identity::load(&disk, &args.dir);
     let had_log = matches!(&identity, Ok(Some(identity)) if identity.has_log);
-    let (identity, snapshot) = (check_identity(identity)?, check_snapshot(&disk, &args.dir));
-    let covered = inspect::newest_snapshot_index(&disk, &args.dir).filter(|_| snapshot.is_intact);
+    let (identity, snapshot) = (check_identity(identity)?, verify_snapshot(&args.dir));
+    let covered = snapshot.as_ref().ok().and_then(|found| Some(found.as_ref()?.last));
+    let snapshot = check_snapshot(snapshot);
     let parts = [identity, snapshot, check_log(&disk, &args.dir.join(LOG_DIR), had_log, covered)];
     let is_intact = parts.iter().all(|part| part.is_intact);
     match args.output {
@@ -158,21 +162,37 @@ fn identity_json(identity: &Identity) -> Json {
     })
 }
 
-fn check_snapshot(disk: &SystemDisk, dir: &Path) -> CheckResult {
-    match inspect::verify_newest_snapshot(disk, dir) {
-        Ok(None) => CheckResult::intact("snapshot   none", Json::Null),
-        Ok(Some(found)) => CheckResult::intact(
-            format!(
-                "snapshot   {}: {} keys up to index {}, {} bytes, checksum correct",
-                found.file, found.keys, found.last, found.bytes
-            ),
-            json!({
-                "file": found.file, "keys": found.keys, "last_index": found.last.get(),
-                "bytes": found.bytes,
-            }),
-        ),
-        Err(error) => CheckResult::corrupt("snapshot", &error),
-    }
+fn verify_snapshot(dir: &Path) -> Result<Option<SnapshotReport>, StartError> {
+    let mut progress = Progress::bytes("verifying", None);
+    inspect::verify_newest_snapshot(&Os::system(), dir, |bytes| {
+        progress.advance(usize::try_from(bytes).unwrap_or_default());
+    })
+}
+
+fn check_snapshot(verified: Result<Option<SnapshotReport>, StartError>) -> CheckResult {
+    let SnapshotReport { file, bytes, keys, last, tables, table_bytes, damaged } = match verified {
+        Ok(Some(found)) => found,
+        Ok(None) => return CheckResult::intact("snapshot   none", Json::Null),
+        Err(error) => return CheckResult::corrupt("snapshot", &error),
+    };
+    let verdict = if damaged.is_empty() {
+        "checksums correct".to_owned()
+    } else {
+        format!(
+            "damaged: {}. The node starts, and repairs them from other members. Without any, see \
+             docs/runbooks/BitacoraDataDamaged.md",
+            damaged.join(", ")
+        )
+    };
+    let text = format!(
+        "snapshot   {file}: {keys} keys up to index {last}, {bytes} bytes, checksum correct\n\
+         tables     {tables} files, {table_bytes} bytes, {verdict}"
+    );
+    let json = json!({
+        "file": file, "keys": keys, "last_index": last.get(), "bytes": bytes,
+        "tables": tables, "table_bytes": table_bytes, "damaged_tables": damaged,
+    });
+    CheckResult { text, json, is_intact: damaged.is_empty() }
 }
 
 fn check_log(

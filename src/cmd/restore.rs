@@ -18,7 +18,8 @@ use bitacora_consensus::error::{StartError, WalError};
 use bitacora_consensus::identity::{Identity, IdentityError};
 use bitacora_os::disk::is_disk_failure;
 use bitacora_os::{Os, process};
-use bitacora_state::{StateView, snapshot};
+use bitacora_state::{StateView, ValueSink, snapshot};
+use bitacora_storage::STATE_DIR;
 use bitacora_types::{Index, NodeName, NodeUrl};
 use serde_json::json;
 
@@ -69,20 +70,13 @@ pub fn restore(args: &RestoreArgs) -> Result<Exit, CliError> {
             "{dir} is not empty (it contains {found}): choose an empty or a new directory"
         )));
     }
-    let hash_check = if args.skip_hash_check { HashCheck::Skipped } else { HashCheck::Required };
-    let (archive, os) = (Archive::read(&args.file, hash_check, load_backup)?, Os::system());
-    warn_if_oversized(archive.state().current().estimated_bytes(), state_max_bytes());
-    let now_ms = os.clock.wall_unix_ms();
-    let index = match &archive {
-        Archive::Backup(VerifiedBackup { header, .. }) => {
-            restore::restored_index(Index::new(header.index), header.created_unix_ms, now_ms)
-        }
-        // A snapshot of etcd has no date.
-        Archive::Etcd(import) => restore::restored_index(import.revision, now_ms, now_ms),
-    };
-    let index = index.map_err(|error| CliError::Other(error.to_string()))?;
+    let (os, is_new) = (Os::system(), !args.data_dir.exists());
     os.disk.create_dir_all(&args.data_dir).map_err(dir_error)?;
     let _lock = os.disk.lock(&args.data_dir.join(LOCK_FILE)).map_err(dir_error)?;
+    let storage = restore::create_storage(&os, &args.data_dir).map_err(dir_error)?;
+    let mut values = storage.import();
+    let (archive, index) = read_archive(args, &os, &mut values)
+        .inspect_err(|_| remove_files(&args.data_dir, is_new))?;
     let log_dir = args.data_dir.join(LOG_DIR);
     let target = RestoreTarget {
         data_dir: &args.data_dir,
@@ -95,7 +89,7 @@ pub fn restore(args: &RestoreArgs) -> Result<Exit, CliError> {
     if args.drop_tokens {
         state.drop_tokens();
     }
-    let identity = match restore::restore(&os, &state, &target) {
+    let identity = match restore::restore(&os, (&state, values), &target) {
         Ok(identity) => identity,
         Err(error) => {
             let why = format!("cannot restore into {dir}: {error}. Empty it before you try again");
@@ -110,16 +104,49 @@ pub fn restore(args: &RestoreArgs) -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
-/// Warns first if this process may not survive the loading.
-fn load_backup(mut reader: &mut dyn BufRead) -> Result<VerifiedBackup, BackupError> {
-    let (header, _) = backup::read_header(&mut reader)?;
-    if let Some(limit) = process::cgroup_memory_limit_bytes() {
-        warn_if_oversized(snapshot::decoded_bytes(header.keys, header.snapshot_bytes), limit / 2);
-    }
-    backup::read_state(reader, header)
+/// Also returns the index after which the new cluster continues.
+fn read_archive(
+    args: &RestoreArgs,
+    os: &Os,
+    values: &mut dyn ValueSink,
+) -> Result<(Archive, Index), CliError> {
+    let hash_check = if args.skip_hash_check { HashCheck::Skipped } else { HashCheck::Required };
+    let archive = Archive::read(&args.file, hash_check, (values, &args.data_dir), load_backup)?;
+    warn_if_oversized(archive.state().current().estimated_bytes(), state_max_bytes());
+    let now_ms = os.clock.wall_unix_ms();
+    let index = match &archive {
+        Archive::Backup(VerifiedBackup { header, .. }) => {
+            restore::restored_index(Index::new(header.index), header.created_unix_ms, now_ms)
+        }
+        // A snapshot of etcd has no date.
+        Archive::Etcd(import) => restore::restored_index(import.revision, now_ms, now_ms),
+    };
+    Ok((archive, index.map_err(|error| CliError::Other(error.to_string()))?))
 }
 
-/// The limit on keys and values that a node would have in this environment.
+/// Values are written before the archive is known to be good. If removing them fails, the next
+/// attempt reports that the directory is not empty.
+fn remove_files(data_dir: &Path, is_new: bool) {
+    let _ = fs::remove_dir_all(data_dir.join(STATE_DIR));
+    let _ = fs::remove_file(data_dir.join(LOCK_FILE));
+    if is_new {
+        let _ = fs::remove_dir(data_dir);
+    }
+}
+
+/// Warns first if this process may not survive the loading.
+fn load_backup(
+    mut reader: &mut dyn BufRead,
+    values: &mut dyn ValueSink,
+) -> Result<VerifiedBackup, BackupError> {
+    let (header, _) = backup::read_header(&mut reader)?;
+    if let Some(limit) = process::cgroup_memory_limit_bytes() {
+        warn_if_oversized(snapshot::decoded_bytes_min(header.keys), limit / 2);
+    }
+    backup::read_state(reader, header, values)
+}
+
+/// The limit on the index that a node would have in this environment.
 fn state_max_bytes() -> u64 {
     let option = load::environment().into_iter().find(|it| it.0 == "BITACORA_MEMORY_MAX_BYTES");
     let option = option.and_then(|(_, value)| value.parse().ok()).unwrap_or_default();

@@ -50,6 +50,10 @@ fn the_first_inputs_are_written() {
     write_command_seeds();
     write_snapshot_seeds();
     write_http_seeds();
+    for (kind, seed) in bitacora_storage::fuzzing::seeds().iter().enumerate() {
+        write_seed("tables", &format!("whole-{kind}"), seed);
+        write_seed("tables", &format!("half-{kind}"), &seed[..seed.len() / 2]);
+    }
     for keys in 0..10 {
         let database = bitacora_etcd_snapshot::fuzzing::seed(keys);
         write_seed("etcd_snapshots", &format!("keys-{keys}"), &database);

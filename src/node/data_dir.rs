@@ -54,7 +54,7 @@ impl Node {
 
     /// The last entry of the newest snapshot.
     pub(super) fn covered_index(&self) -> Option<Index> {
-        newest_snapshot_index(&*self.os.disk, &self.config.node.data_dir)
+        newest_snapshot_index(&self.os, &self.config.node.data_dir)
     }
 
     pub(super) async fn open_log(

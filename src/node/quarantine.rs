@@ -18,9 +18,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bitacora_config::{Bootstrap, JoinAs, NodeConfig};
-use bitacora_consensus::identity::{self, Identity, IdentityError, SNAPSHOTS_DIR};
+use bitacora_consensus::identity::{self, Identity, IdentityError};
 use bitacora_consensus::members::addresses::{RejoinPlan, configured_peer_urls};
 use bitacora_os::disk::{self, Disk};
+use bitacora_storage::STATE_DIR;
 use bitacora_types::{ClusterId, NodeUrl};
 use serde::{Deserialize, Serialize};
 
@@ -104,9 +105,8 @@ fn list_in(disk: &dyn Disk, quarantine_dir: &Path) -> io::Result<Vec<String>> {
 /// The quarantined log and snapshot directories, relative to the data directory. The operator may
 /// have deleted some of them.
 pub(super) fn data_dirs(disk: &dyn Disk, data_dir: &Path) -> Vec<PathBuf> {
-    let data_dirs = |name: String| {
-        [LOG_DIR, SNAPSHOTS_DIR].map(|part| Path::new(DIRECTORY).join(&name).join(part))
-    };
+    let data_dirs =
+        |name: String| [LOG_DIR, STATE_DIR].map(|part| Path::new(DIRECTORY).join(&name).join(part));
     dir_names(disk, data_dir).into_iter().flat_map(data_dirs).collect()
 }
 
@@ -133,7 +133,7 @@ pub(super) fn run_if_scheduled(
     }
     let target = dir.join(DIRECTORY).join(&file.folder);
     create_dir_durably(disk, dir, &target)?;
-    for folder in [LOG_DIR, SNAPSHOTS_DIR] {
+    for folder in [LOG_DIR, STATE_DIR] {
         let from = dir.join(folder);
         match disk.list(&from) {
             Ok(dir_names) => {
@@ -230,7 +230,7 @@ mod tests {
     fn disk() -> MemDisk {
         let disk = MemDisk::new();
         identity::save(&disk, Path::new(DIR), &identity(3)).unwrap();
-        for file in ["log/1.wal", "log/2.wal", "snapshots/1.snap"] {
+        for file in ["log/1.wal", "log/2.wal", "state/manifest"] {
             disk.put(&Path::new(DIR).join(file), file.as_bytes());
         }
         disk
@@ -242,7 +242,7 @@ mod tests {
         disk.all_file_contents().keys().filter_map(inside).collect()
     }
 
-    const ALL: [&str; 4] = ["identity", "log/1.wal", "log/2.wal", "snapshots/1.snap"];
+    const ALL: [&str; 4] = ["identity", "log/1.wal", "log/2.wal", "state/manifest"];
 
     #[test]
     fn a_crash_at_any_moment_loses_nothing_and_the_next_start_resumes() {

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bitacora_consensus::identity::{SNAPSHOT_SUFFIX, SNAPSHOTS_DIR};
 use bitacora_os::Os;
 use bitacora_os::clock::Clock;
 use bitacora_os::disk::{Disk, FileMetadata};
 use bitacora_os::process;
+use bitacora_storage::{FileKind, STATE_DIR};
 use bitacora_tasks::{OnError, TaskFailure, Tasks, Worker};
 use bitacora_telemetry::Metrics;
 use bitacora_telemetry::metrics::StorageComponent;
@@ -126,10 +126,16 @@ impl ResourceSampler {
         let quarantined_bytes = quarantined.map(|files| total_bytes(&files)).sum();
         machine.storage.set(StorageComponent::Quarantine, quarantined_bytes);
         self.metrics.vitals.quarantined_bytes.store(quarantined_bytes, Ordering::Relaxed);
-        if let Ok(snapshots) = self.files(SNAPSHOTS_DIR) {
-            machine.storage.set(StorageComponent::Snapshots, total_bytes(&snapshots));
-            // Their names sort by index, so the last one is the newest.
-            let newest = snapshots.iter().rfind(|(name, _)| name.ends_with(SNAPSHOT_SUFFIX));
+        if let Ok(files) = self.files(STATE_DIR) {
+            let of_kind = |kind: FileKind| {
+                files.iter().filter(move |(name, _)| name.ends_with(kind.suffix()))
+            };
+            let bytes = |kind| of_kind(kind).map(|(_, metadata)| metadata.length).sum();
+            machine.storage.set(StorageComponent::Values, bytes(FileKind::Values));
+            machine.storage.set(StorageComponent::History, bytes(FileKind::History));
+            machine.storage.set(StorageComponent::Checkpoint, bytes(FileKind::Checkpoint));
+            // A later one is still being written.
+            let newest = of_kind(FileKind::Checkpoint).next();
             let newest = newest.map(|(_, metadata)| *metadata).unwrap_or_default();
             state.snapshot_size.set(newest.length);
             state.snapshot_timestamp.set_unix_ms(newest.modified_unix_ms);
@@ -187,15 +193,16 @@ mod tests {
         };
         put("log", "one", 100);
         put("log", "two", 20);
-        put("snapshots", "00000000000000000001-00000000000000000001.snap", 7);
-        put("snapshots", "00000000000000000002-00000000000000000001.snap", 9);
-        put("snapshots", "incoming-1.tmp", 30);
+        put("state", "01.checkpoint", 9);
+        put("state", "02.checkpoint", 7);
+        put("state", "03.values", 30);
         put("quarantine", "raft-id-3.txt", 5);
         put("quarantine/raft-id-3/log", "three", 1000);
         sampler.sample();
         let size = |component| format!("bitacora_storage_size_bytes{{component=\"{component}\"}} ");
         assert_eq!(text(&sampler, &size("log")), "120");
-        assert_eq!(text(&sampler, &size("snapshots")), "46");
+        assert_eq!(text(&sampler, &size("checkpoint")), "16");
+        assert_eq!(text(&sampler, &size("values")), "30");
         assert_eq!(text(&sampler, &size("quarantine")), "1000");
         assert_eq!(text(&sampler, "bitacora_snapshot_size_bytes "), "9");
         assert!(value(&sampler, "bitacora_snapshot_timestamp_seconds ") > 1.6e9);

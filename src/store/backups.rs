@@ -203,7 +203,7 @@ mod tests {
         for call in 0.. {
             let disk = MemDisk::new();
             disk.fail_at_call(call);
-            let bytes = std::iter::once("backup".into());
+            let bytes = std::iter::once(Ok("backup".into()));
             let written = disk
                 .create_dir_all(dir)
                 .and_then(|()| disk::write_temp_file(&disk, &temporary, 6, bytes))

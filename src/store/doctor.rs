@@ -184,7 +184,7 @@ fn availability(
     {
         return Severity::Critical.finding(
             "state_full",
-            "keys and values have reached a quarter of memory_max_bytes: the leader accepts only \
+            "the index of keys has reached a quarter of memory_max_bytes: the leader accepts only \
              deletes, leases and locks",
             "delete keys; or raise memory_max_bytes on all nodes, if they have more memory",
         );

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bitacora_admission::Exhausted;
 pub use bitacora_api::Outcome as WriteOutcome;
 use bitacora_consensus::error::ProposeError;
-use bitacora_state::HistoryCompacted;
+use bitacora_state::ReadError;
 use bitacora_state::command::Denied;
 use bitacora_state::command::txn::TxnError;
 use bitacora_types::{Index, Key, LeaseId, NodeName, TokenName};
@@ -77,6 +77,7 @@ error_codes! {
     ChangeRefused = 409 "change_refused" "The change is refused";
     Compacted = 410 "compacted" "The changes since this index are no longer kept";
     CrossOrigin = 403 "cross_origin" "A web page of another origin may not do this";
+    DataDamaged = 503 "data_damaged" "The data is damaged on this node's disk";
     DiskFull = 507 "disk_full" "Not enough disk space";
     FaultsDisabled = 403 "faults_disabled" "Fault injection is disabled";
     IdempotencyKeyReused = 422 "idempotency_key_reused" "The Idempotency-Key belongs to another write";
@@ -144,13 +145,13 @@ pub enum StoreError {
     /// was proposed.
     #[error(
         "not enough disk space: {shortage}. Free this much on the file system of the data \
-         directory, but do not delete anything inside the data directory. Then writes resume \
-         automatically"
+         directory, but do not delete anything inside the data directory. Or delete keys. Then writes \
+         resume automatically"
     )]
     DiskFull { shortage: DiskShortage },
     /// Nothing was proposed.
     #[error(
-        "all keys and values together have reached {max} bytes, a quarter of memory_max_bytes. \
+        "the index of keys has reached {max} bytes, a quarter of memory_max_bytes. \
          Delete keys: then writes resume automatically. Or give the nodes more memory"
     )]
     StateFull { max: u64 },
@@ -258,6 +259,11 @@ pub enum StoreError {
          current keys; a watch with state=true sends them first. Older values are only in backups"
     )]
     Compacted { first: Index },
+    #[error(
+        "{0}. The node repairs it if another member has it: try again, or ask another node. \
+         Otherwise overwrite or delete the key, and run bitacora doctor"
+    )]
+    Damaged(ReadError),
     /// A bug or a failing disk.
     #[error("internal error: {reason}. Check this node's log output")]
     Internal { reason: String },
@@ -317,9 +323,16 @@ impl From<ProposeError> for StoreError {
     }
 }
 
-impl From<HistoryCompacted> for StoreError {
-    fn from(HistoryCompacted { complete_from: first }: HistoryCompacted) -> Self {
-        Self::Compacted { first }
+impl From<ReadError> for StoreError {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Compacted { complete_from: first } => Self::Compacted { first },
+            ReadError::Damaged(_) => Self::Damaged(error),
+            ReadError::Removed => {
+                Self::Overloaded { what: "it has pruned old values that this read needs" }
+            }
+            ReadError::NotCached => Self::Internal { reason: error.to_string() },
+        }
     }
 }
 
@@ -352,6 +365,7 @@ impl StoreError {
             Self::NoSuchToken(_) => (ErrorCode::TokenNotFound, NotApplied, None),
             Self::WriteIdConflict => (ErrorCode::IdempotencyKeyReused, NotApplied, None),
             Self::WriteCancelled => (ErrorCode::WriteCancelled, NotApplied, None),
+            Self::Damaged(_) => (ErrorCode::DataDamaged, NotApplied, Some(1000)),
             Self::Stale { .. } => (ErrorCode::NotReady, NotApplied, None),
             Self::Lagging { .. } | Self::Diverged | Self::Disputed => {
                 (ErrorCode::NotReady, NotApplied, Some(1000))

@@ -392,7 +392,7 @@ mod tests {
         let origin = "node1".parse().unwrap();
         let mut state = State::new();
         let proposal = Proposal { wall_unix_ms: 0, origin, principal: None, command };
-        state.apply(Position { term, index }, Some(proposal));
+        state.apply(Position { term, index }, Some(proposal)).unwrap();
         (state.view(), (id, index))
     }
 

@@ -14,14 +14,14 @@ use bitacora_state::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnOp,
 };
 use bitacora_state::command::{Command, Principal};
-use bitacora_types::{Index, Key, KeyEntry, LeaseId, Value};
+use bitacora_types::{Index, IndexEntry, Key, LeaseId, Value};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Consistency, Store, StoreError, WriteOptions};
 
 /// Time that is left at the end for the response.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
-/// Pause before the queue is read again, if the changes of its keys were compacted.
+/// Pause before the queue is read again, if the changes of its keys are no longer in memory.
 const COMPACTED_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The queue is read again after this time. The owner may have taken its key out of its lease, and
 /// then the end of the lease changes no key.
@@ -67,7 +67,7 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::TxnFailed`] if there are too many keys.
-    pub fn lock_queue(&self, name: &[u8]) -> Result<Vec<(Key, KeyEntry)>, StoreError> {
+    pub fn lock_queue(&self, name: &[u8]) -> Result<Vec<(Key, IndexEntry)>, StoreError> {
         let (lock_key_range, view) = (lock_key_range(name), self.inner.consensus.raft.view());
         let mut lock_queue = Vec::new();
         for (queue_position, (key, entry)) in view.range(&lock_key_range).enumerate() {
@@ -131,7 +131,7 @@ impl Store {
         &self,
         request: &LockRequest,
         deadline: Instant,
-    ) -> Result<(Key, KeyEntry), StoreError> {
+    ) -> Result<(Key, IndexEntry), StoreError> {
         let (own, lease) = (request.key()?, request.lease);
         let principal = request.principal.as_ref();
         loop {
@@ -232,7 +232,7 @@ impl Store {
     ) {
         let keys = lock_key_range(name);
         let mut subscriber = self.subscribe(keys.clone(), next);
-        let created = |entry: &Option<KeyEntry>| Some(entry.as_ref()?.metadata().create_index);
+        let created = |entry: &Option<IndexEntry>| Some(entry.as_ref()?.metadata().create_index);
         while to_leave > 0 {
             subscriber.wait_until_ready().await;
             let Some((id, from)) = subscriber.take_ready() else { continue };
@@ -254,7 +254,7 @@ impl Store {
 }
 
 /// How many clients are in the queue before this key.
-fn queue_position(lock_queue: &[(Key, KeyEntry)], own: &Key) -> Option<usize> {
+fn queue_position(lock_queue: &[(Key, IndexEntry)], own: &Key) -> Option<usize> {
     lock_queue.iter().position(|(key, _)| key == own)
 }
 

@@ -10,6 +10,7 @@
 
 mod admission;
 mod backups;
+mod blocking;
 pub mod doctor;
 pub mod error;
 mod journal;
@@ -22,6 +23,7 @@ mod subscriptions;
 mod tokens;
 pub(crate) mod valid_json;
 mod write;
+mod writers;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
@@ -30,13 +32,14 @@ use std::time::Duration;
 use bitacora_config::{LimitsConfig, TimingConfig};
 use bitacora_consensus::identity::Identity;
 use bitacora_consensus::{Consensus, Divergence};
-use bitacora_os::Os;
+use bitacora_os::{Os, lock};
 use bitacora_tasks::Tasks;
 use bitacora_telemetry::Metrics;
 use bitacora_types::{NodeName, RaftId, Term};
 use tokio::time::Instant;
 
 pub use self::backups::CORRUPT_BACKUP_ADVICE;
+pub use self::blocking::{STREAM_READ_TIMEOUT, into_batches};
 pub use self::error::{
     DiskShortage, ErrorCode, StoreError, UNKNOWN_OUTCOME_ADVICE, WriteOutcome, is_definitive_status,
 };
@@ -54,19 +57,22 @@ pub use bitacora_consensus::followers::{
     CatchUp, DiskSpace, LogSync, SnapshotProgress, SpaceLevel, VoteRecord,
 };
 pub use bitacora_consensus::raft::{
-    Ack, Activity, EntryKind, LogEntry, OutcomeCapture, WriteTimeline,
+    Ack, Activity, BlockedApply, EntryKind, LogEntry, OutcomeCapture, WriteTimeline,
 };
 pub use bitacora_consensus::transcript::Event;
 pub use bitacora_consensus::{Member, Members, Role, Status};
-pub use bitacora_state::{KeyChange, StateView, Token};
+pub use bitacora_state::{KeyChange, Load, ReadError, StateView, Token};
 
 use self::leases::LeaseDeadlines;
 use self::subscriptions::Registry;
+use self::writers::Writers;
 
 /// What a node offers to clients. Clones share one store.
 #[derive(Clone)]
 pub struct Store {
     inner: Arc<Inner>,
+    /// See [`Store::blocking`].
+    may_block: bool,
 }
 
 struct Inner {
@@ -81,6 +87,7 @@ struct Inner {
     me: NodeName,
     leases: Arc<Mutex<LeaseDeadlines>>,
     subscriptions: Mutex<Registry>,
+    writers: Mutex<Writers>,
 }
 
 /// Which node serves a request that needs the leader.
@@ -123,13 +130,14 @@ impl Store {
             refuses_writes: AtomicBool::new(false),
             backlog_max_bytes: limits.backlog_max_bytes,
             state_max_bytes: limits.state_max_bytes,
+            writers: Mutex::new(Writers::new(&metrics)),
             os,
             metrics,
             me,
             leases,
             subscriptions: Mutex::default(),
         };
-        Self { inner: Arc::new(inner) }
+        Self { inner: Arc::new(inner), may_block: false }
     }
 
     /// Waits until this node knows a leader. If this node leads, waits until a majority responds.
@@ -201,14 +209,30 @@ impl Store {
         moved(&self.inner.consensus.raft.wait_for_leader(deadline, moved).await)
     }
 
-    /// The memory that the keys and values of this node take, roughly.
+    /// The memory that the index of this node takes, roughly.
     pub fn state_bytes(&self) -> u64 {
         self.inner.consensus.raft.state_bytes()
     }
 
-    /// Whether the keys and values of this node have reached their limit.
+    /// Whether the index of this node has reached its limit.
     pub fn is_state_full(&self) -> bool {
         self.state_bytes() >= self.inner.state_max_bytes
+    }
+
+    /// The sizes and the damage of this node's tables.
+    pub fn storage_usage(&self) -> bitacora_storage::Usage {
+        self.inner.consensus.raft.storage().usage()
+    }
+
+    /// Why this node does not apply the next entry, if it cannot.
+    pub fn blocked_apply(&self) -> Option<BlockedApply> {
+        self.inner.consensus.raft.blocked_apply()
+    }
+
+    /// Who has written most, in words, if this node leads.
+    pub fn largest_writer(&self) -> Option<String> {
+        let leads = self.status().role == Role::Leader;
+        lock(&self.inner.writers).describe_largest().filter(|_| leads)
     }
 
     /// How much space this node's disk has.
@@ -284,6 +308,7 @@ impl Store {
     /// Returns the reason why the node is not ready.
     pub fn readiness(&self) -> Result<(), String> {
         self.check_not_fenced().map_err(|error| error.to_string())?;
+        self.blocked_apply().map_or(Ok(()), |why| Err(format!("{why}; run bitacora doctor")))?;
         self.check_in_sync()?;
         self.leader_call_error().map_or(Ok(()), Err)
     }

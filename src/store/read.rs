@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bitacora_admission::Budget;
 use bitacora_consensus::error::{BarrierError, ReadLogError, WalError};
 use bitacora_state::command::Outcome;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_state::{KeyChange, Owner, StateView};
-use bitacora_types::{Index, Key, KeyEntry, LeaseId, Position, Term, WriteId};
+use bitacora_state::{KeyChange, Load, Owner, RangeItem, ReadError, StateView, borrowed};
+use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, WriteId};
 use tokio::sync::watch;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::StoreError;
-use super::{LogEntry, Member, Route, Store};
+use super::{LogEntry, Member, Route, STREAM_READ_TIMEOUT, Store};
 
 /// A page ends after this many bytes of values, even below its limit. As JSON they may be six times
 /// as large.
@@ -83,7 +84,7 @@ impl ListQuery {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListPage {
     /// The keys and their entries.
-    pub items: Vec<(Key, KeyEntry)>,
+    pub items: Vec<(Key, IndexEntry)>,
     /// The TTL in milliseconds of each lease of these keys.
     pub ttls_ms: BTreeMap<LeaseId, u64>,
     /// The prefix of each folder, and the number of its keys.
@@ -125,29 +126,31 @@ fn read_index(round: Result<Result<Index, BarrierError>, Elapsed>) -> Result<Ind
 
 fn page<'a>(
     view: &StateView,
-    keys: impl Iterator<Item = (&'a Key, &'a KeyEntry)>,
+    keys: impl Iterator<Item = Result<RangeItem<'a>, ReadError>>,
     query: &ListQuery,
-) -> ListPage {
+) -> Result<ListPage, ReadError> {
     let mut page = ListPage::default();
     let mut bytes = 0_usize;
-    for (key, entry) in keys {
-        let folder = query.folder(key);
+    for found in keys {
+        let (key, entry) = found?;
+        let folder = query.folder(&key);
         if let Some((prefix, count)) = page.folders.last_mut()
             && folder == Some(prefix.as_slice())
         {
             *count += 1;
         } else if page.items.len() + page.folders.len() >= query.limit || bytes >= PAGE_MAX_BYTES {
-            page.next = Some(key.clone());
+            page.next = Some(key.into_owned());
             break;
         } else if let Some(prefix) = folder {
             page.folders.push((prefix.to_vec(), 1));
         } else {
-            bytes += entry.value().as_bytes().len();
-            page.ttls_ms.extend(entry.metadata().lease.zip(view.lease_ttl_ms(key, entry)));
-            page.items.push((key.clone(), entry.clone()));
+            bytes += entry.value_len();
+            let ttl_ms = view.lease_ttl_ms(&key, &entry, query.at.unwrap_or_default())?;
+            page.ttls_ms.extend(entry.metadata().lease.zip(ttl_ms));
+            page.items.push((key.into_owned(), entry.into_owned()));
         }
     }
-    page
+    Ok(page)
 }
 
 impl Store {
@@ -240,7 +243,7 @@ impl Store {
     }
 
     /// Reads a key. Call [`Store::read_barrier`] first.
-    pub fn get(&self, key: &Key, consistency: Consistency) -> ReadOutput<Option<KeyEntry>> {
+    pub fn get(&self, key: &Key, consistency: Consistency) -> ReadOutput<Option<IndexEntry>> {
         let staleness = self.observe_staleness(consistency);
         let found = |state: &StateView| {
             let index = state.applied().map(|at| at.index);
@@ -250,31 +253,26 @@ impl Store {
     }
 
     /// Lists keys in order. Call [`Store::read_barrier`] first.
-    ///
-    /// # Errors
-    /// [`StoreError::Compacted`].
     pub fn list(
         &self,
         query: &ListQuery,
         consistency: Consistency,
-    ) -> Result<ReadOutput<ListPage>, StoreError> {
+    ) -> Result<ReadOutput<ListPage>, ReadError> {
         let Some(at) = query.at else {
-            return Ok(self.state_view(consistency).map(|view| ListPage {
-                revision: Some(view.revision()),
-                ..page(&view, view.range(&query.keys), query)
-            }));
+            let read = self.state_view(consistency);
+            let page =
+                page(&read.value, read.value.range(&query.keys).map(borrowed).map(Ok), query)?;
+            return Ok(read.map(|view| ListPage { revision: Some(view.revision()), ..page }));
         };
-        let view = self.inner.consensus.raft.view();
-        let value = page(&view, view.range_at(at, &query.keys)?, query);
+        let view = self.view();
+        view.check_not_compacted(at)?;
+        let value = page(&view, view.range_at(at, &query.keys)?, query)?;
         Ok(ReadOutput { value, index: Some(at), staleness: None })
     }
 
     /// An index at which the keys were as at this time. Call [`Store::read_barrier`] first.
-    ///
-    /// # Errors
-    /// [`StoreError::Compacted`].
-    pub fn index_at(&self, unix_ms: u64) -> Result<Index, StoreError> {
-        Ok(self.with_state(|state| state.index_at(unix_ms))?)
+    pub fn index_at(&self, unix_ms: u64) -> Result<Index, ReadError> {
+        self.view().index_at(unix_ms)
     }
 
     /// The index of the first of the newest `count` entries; `None` if the log has no more.
@@ -286,7 +284,7 @@ impl Store {
     /// The current state, which later writes do not change. Call [`Store::read_barrier`] first.
     pub fn state_view(&self, consistency: Consistency) -> ReadOutput<StateView> {
         let staleness = self.observe_staleness(consistency);
-        let view = self.inner.consensus.raft.view();
+        let view = self.view();
         ReadOutput { index: view.applied().map(|at| at.index), value: view, staleness }
     }
 
@@ -313,7 +311,7 @@ impl Store {
 
     /// The entry of a write that has this id, and its outcome.
     pub fn find_write(&self, owner: Owner, id: &WriteId) -> Option<(Position, Outcome)> {
-        let view = self.inner.consensus.raft.view();
+        let view = self.view();
         view.find_write(owner, id).map(|known| (known.position, known.outcome()))
     }
 
@@ -339,25 +337,41 @@ impl Store {
 
     /// The changes of a range of keys from the entry `from` on, and the index to continue at. An
     /// empty list does not mean that there are no more.
-    ///
-    /// # Errors
-    /// [`StoreError::Compacted`].
     pub fn changes(
         &self,
         from: Index,
         keys: &KeyRange,
+    ) -> Result<(Vec<KeyChange>, Index), ReadError> {
+        self.view().changes(from, keys, CHANGES_SCAN_MAX, PAGE_MAX_BYTES)
+    }
+
+    /// Like [`Self::changes`] for a stream, which may be so far behind that they are on disk.
+    pub async fn read_changes(
+        &self,
+        budget: &Budget,
+        from: Index,
+        keys: &KeyRange,
     ) -> Result<(Vec<KeyChange>, Index), StoreError> {
-        Ok(self.inner.consensus.raft.view().changes(
-            from,
-            keys,
-            CHANGES_SCAN_MAX,
-            PAGE_MAX_BYTES,
-        )?)
+        match self.changes(from, keys) {
+            Err(ReadError::NotCached) => {}
+            found => return Ok(found?),
+        }
+        let (keys, deadline) = (keys.clone(), Instant::now() + STREAM_READ_TIMEOUT);
+        let found =
+            Box::pin(self.run_blocking(budget, deadline, move |it| it.changes(from, &keys)))
+                .await??;
+        // If other streams have taken the memory during the read, it is repeated later.
+        Ok(if budget.has_memory() { found } else { (Vec::new(), from) })
     }
 
     /// The newest changes of a key, or the newest ones before the entry `before`.
-    pub fn history(&self, key: &Key, before: Option<Index>, limit: usize) -> History {
-        let view = self.inner.consensus.raft.view();
+    pub fn history(
+        &self,
+        key: &Key,
+        before: Option<Index>,
+        limit: usize,
+    ) -> Result<History, ReadError> {
+        let view = self.view();
         let end = before.unwrap_or(Index::new(u64::MAX));
         let complete_from = view.history_start();
         let mut history = History { changes: Vec::new(), next_before: None, complete_from };
@@ -367,10 +381,11 @@ impl Store {
                 history.next_before = history.changes.last().map(|last| last.index);
                 break;
             }
+            let change = change?;
             bytes = bytes.saturating_add(change.content_bytes());
-            history.changes.push(change.clone());
+            history.changes.push(change);
         }
-        history
+        Ok(history)
     }
 
     /// To be called before the state is read, which is then at least as new.
@@ -437,7 +452,7 @@ impl Store {
     /// The applied index and the hash of the state. Nodes with the same applied index have the same
     /// hash.
     pub fn state_hash(&self) -> (Option<Index>, String) {
-        let view = self.inner.consensus.raft.view();
+        let view = self.view();
         (view.applied().map(|at| at.index), view.hash().to_string())
     }
 }

@@ -1,4 +1,4 @@
-//! Measures the memory that a view keeps: the values that writes have replaced since it was taken.
+//! Measures the memory that a view keeps: the index entries that writes have replaced since.
 
 use bitacora_state::command::txn::KeyRange;
 use bitacora_types::Index;
@@ -22,12 +22,13 @@ pub struct RetainedValues {
 
 impl RetainedValues {
     /// For a view that was just taken, after the entry `at`.
-    pub fn new(store: Store, at: Index) -> Self {
+    pub fn new(store: &Store, at: Index) -> Self {
+        let store = store.blocking();
         Self { max_bytes: store.state_bytes(), store, at, next: at.next(), bytes: 0 }
     }
 
     /// The memory of the view's keys that have changed by now. Reads the changes since the last
-    /// call; if they were evicted, all keys count.
+    /// call; if they were pruned, all keys count. Blocks.
     pub fn bytes(&mut self) -> u64 {
         let end = self.store.next_index();
         while self.next < end && self.bytes < self.max_bytes {
@@ -38,7 +39,7 @@ impl RetainedValues {
             for change in changes {
                 let old = change.before.filter(|old| old.metadata().modify_index <= self.at);
                 let Some(old) = old else { continue };
-                let bytes = change.key.as_bytes().len() + old.value().as_bytes().len();
+                let bytes = change.key.as_bytes().len() + old.memory_len();
                 self.bytes += (KEY_OVERHEAD_BYTES + bytes) as u64;
             }
             self.next = next;

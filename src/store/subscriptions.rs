@@ -117,8 +117,8 @@ impl Registry {
     fn match_entries(&mut self, state: &StateView, steps: &mut usize) -> Option<()> {
         let (from, end) = (self.next, self.end);
         self.wake(&Topic::log(), from, steps)?;
-        let Ok(changes) = state.all_changes(from, self.matched) else {
-            // Their readers find that the changes are gone.
+        let Some(changes) = state.recent_changes(from, self.matched) else {
+            // Their readers find the changes on disk.
             return self.wake(&KeyRange::all().into(), from, steps);
         };
         for change in changes.take_while(|change| change.index < end) {

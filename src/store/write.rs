@@ -5,6 +5,7 @@ use std::time::Duration;
 use bitacora_admission::Budget;
 use bitacora_consensus::error::ProposeError;
 use bitacora_consensus::raft::CommittedProposal;
+use bitacora_os::lock;
 use bitacora_state::command::{Command, Format, Outcome, Principal, Proposal, StateGrowth};
 use bitacora_telemetry::metrics::WritePhase;
 use bitacora_telemetry::traces::TraceId;
@@ -13,7 +14,7 @@ use bitacora_types::{Index, NodeName, Position, RaftId, TokenId};
 use tokio::time::Instant;
 
 use super::error::{DiskShortage, StoreError};
-use super::{Ack, OutcomeCapture, SpaceLevel, Store};
+use super::{Ack, OutcomeCapture, ReadError, SpaceLevel, Store};
 
 /// When the state is full, keys with a lease may take this part of its limit in addition. Clients
 /// need locks and leases to free space.
@@ -127,6 +128,9 @@ impl Store {
         let (wanted, deadline) = (self.required_acks(options.acks)?, options.deadline);
         self.check_rights(options.principal.as_ref(), command)?;
         self.require_format(command.format(), deadline).await?;
+        if matches!(command.without_write_id(), Command::Txn(_)) {
+            self.preload(command, options).await?;
+        }
         let admitted = self.admit(command, options).await?;
         if let Err(full) = self.check_capacity(options.principal.as_ref(), command) {
             admitted.finish();
@@ -146,6 +150,11 @@ impl Store {
             admitted.finish();
         }
         let mut committed = committed.unwrap_or_else(|_| Err(ProposeError::timeout()))?;
+        lock(&self.inner.writers).record(
+            &self.inner.metrics,
+            options.budget.tenant(),
+            committed.bytes,
+        );
         // Nodes that have this entry also have the earlier entry, which did the write.
         let original_position = match std::mem::replace(&mut committed.outcome, Outcome::Noop) {
             Outcome::Duplicate { position, outcome } => {
@@ -181,6 +190,17 @@ impl Store {
             return Ok(receipt);
         }
         Err(StoreError::AcksMissing { receipt: Box::new(receipt) })
+    }
+
+    /// Refuses a transaction that may need a damaged value.
+    async fn preload(&self, command: &Command, options: &WriteOptions) -> Result<(), StoreError> {
+        match self.with_state(|state| state.preload(command)) {
+            Err(ReadError::NotCached) => {}
+            checked => return Ok(checked?),
+        }
+        let command = command.clone();
+        let preload = move |store: &Self| store.view().preload(&command);
+        Ok(Box::pin(self.run_blocking(&options.budget, options.deadline, preload)).await??)
     }
 
     /// A command of this node, with the token of the client that has requested it.

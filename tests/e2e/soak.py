@@ -40,7 +40,7 @@ def key_range(folder: str) -> dict:
 
 
 def value(version: int, size_bytes: int) -> str:
-    return f"{version:010}".ljust(size_bytes, chr(ord("a") + version % 26))
+    return f"{version:010}{random.Random(version).randbytes(size_bytes // 2).hex()}"[:size_bytes]
 
 
 class Session:
@@ -123,10 +123,11 @@ class Group:
 
 
 class Writer(Session):
-    """Fills the state with values whose size drifts, and then deletes most of its keys."""
+    """Writes values whose size drifts. Deletes keys at `max_bytes`, or when the index is full."""
 
-    def __init__(self, *arguments) -> None:
+    def __init__(self, *arguments, max_bytes: int) -> None:
         super().__init__(*arguments)
+        self.max_bytes = max_bytes
         self.folder, self.versions = f"data/{self.chance.getrandbits(32)}", itertools.count()
         self.groups, self.live = [], []
         self.size_bytes = VALUE_MIN_BYTES << self.chance.randrange(17)
@@ -141,8 +142,13 @@ class Writer(Session):
             self.chance.shuffle(self.live)
             for _ in range(len(self.live) * self.chance.choice([1, 5, 9, 10]) // 10):
                 self.retry(self.delete, self.live.pop())
+        while self.held_bytes() > self.max_bytes:
+            self.retry(self.delete, self.live.pop(self.chance.randrange(len(self.live))))
         if self.chance.random() < 0.2:
             self.attempt(self.chance.choice(self.groups).check, self)
+
+    def held_bytes(self) -> int:
+        return sum(it.keys * it.size_bytes for it in self.live if it.acknowledged is not None)
 
     def new_group(self) -> Group:
         size_bytes = min(int(self.size_bytes), VALUE_MAX_BYTES)

@@ -6,6 +6,7 @@ BITACORA_SOAK_SECONDS is the time under load for each limit.
 """
 
 import collections
+import functools
 import itertools
 import logging
 import os
@@ -166,14 +167,22 @@ def test_no_node_is_killed_and_no_write_is_lost(tmp_path, limit_mib):
     logging.info("BITACORA_SOAK_SEED=%d", SEED)
     backups = ("--backup-dir=backups", "--backup-interval=20s", "--backups-kept=2")
     with LimitedCluster(tmp_path, limit_mib << 20, *backups) as cluster:
-        kinds = enumerate([Writer] * 4 + [Reader] * 2 + [Counter])
+        writer = functools.partial(Writer, max_bytes=cluster.limit_bytes // 8)
+        # More data than memory, which no writer deletes.
+        base = writer(cluster.nodes, cluster.admin, f"{SEED}/base")
+        base.size_bytes = 100_000
+        while base.held_bytes() <= cluster.limit_bytes:
+            base.retry(base.write, base.new_group())
+        kinds = enumerate([writer] * 4 + [Reader] * 2 + [Counter])
         sessions = [kind(cluster.nodes, cluster.admin, f"{SEED}/{n}") for n, kind in kinds]
         run_load(cluster, sessions)
         counts = sum((session.counts for session in sessions), collections.Counter())
         logging.info("%s", dict(counts))
-        expected = {"write", "state_full", "delete", "increment", "ranges", "stream", "etcd_watch"}
+        expected = {"write", "delete", "increment", "ranges", "stream", "etcd_watch"}
         assert expected <= counts.keys(), "the load has proved too little"
-        groups = [group for it in sessions if isinstance(it, Writer) for group in it.groups]
+        groups = [
+            group for it in [base, *sessions] if isinstance(it, Writer) for group in it.groups
+        ]
         check_groups(Session(cluster.nodes, cluster.admin, ""), groups)
         check_groups(Session([restore_last_backup(cluster)], cluster.admin, ""), groups)
         logging.info("peaks of %s MiB", [it >> 20 for it in cluster.peak_memory_bytes()])

@@ -689,7 +689,7 @@ fn a_leader_rebuilds_a_corrupt_snapshot_for_a_new_node() {
         let snapshot = at("bitacora_raft_snapshot_index");
         (snapshot >= marked && at("bitacora_raft_first_log_index") > snapshot).then_some(())
     });
-    flip_bit_in(&cluster.nodes[leader].data_dir.join("snapshots"), marker);
+    flip_bit_in(&cluster.nodes[leader].data_dir.join("state"), marker);
 
     let newcomer = cluster.add_joiner(&[follower], &[]);
     cluster.nodes[newcomer].start();

@@ -425,19 +425,18 @@ fn try_partial_download(node: &Node, upto: usize) -> Option<(usize, Vec<u8>)> {
 }
 
 #[test]
-fn a_backup_that_is_not_read_is_aborted_before_its_old_values_exceed_the_budget() {
+fn a_backup_that_is_not_read_is_aborted_before_its_old_keys_exceed_the_budget() {
     let cluster = Cluster::start(1, &["--memory-max-bytes", "134217728"]);
     let node = &cluster.nodes[0];
-    let fill = |byte| {
-        for key in 0..60 {
-            node.send(&put(format!("/v1/kv/{key}"), vec![byte; 500 << 10])).expect_status(200);
-        }
+    let fill = || {
+        (0..30)
+            .for_each(|it| drop(node.send(&support::cluster::index_filler(it)).expect_status(200)))
     };
-    fill(b'a');
+    fill();
     let mut stream = TcpStream::connect(("127.0.0.1", node.port)).unwrap();
     stream.write_all(&get("/v1/backup").encode()).unwrap();
     stream.read_exact(&mut [0; 1]).unwrap();
-    fill(b'b');
+    fill();
     eventually("the backup is aborted", WAIT_TIMEOUT, || {
         node.log_text().contains("backup_aborted").then_some(())
     });

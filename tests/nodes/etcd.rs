@@ -151,12 +151,9 @@ fn a_watch_starts_at_the_requested_revision_or_is_canceled_if_it_is_compacted() 
     });
     assert_eq!((&line["events"], &line["header"]["revision"]), (&json!([event]), &json!(deleted)));
 
-    let short_history = Cluster::start(1, &support::cluster::LEAST_MEMORY);
+    let short_history = Cluster::start(1, &support::cluster::SHORT_HISTORY);
     let node = &short_history.nodes[0];
-    for number in 0..24 {
-        node.send(&put(format!("/v1/kv/{number}"), "x".repeat(1_000_000))).expect_status(200);
-        node.send(&put(format!("/v1/kv/{number}"), "y")).expect_status(200);
-    }
+    node.prune_history(1);
     let watch = json!({"create_request": {"key": b64("0"), "start_revision": 1}});
     let response = node.send(&call("watch", &watch)).expect_status(200).text();
     let last: Json = serde_json::from_str(response.lines().last().unwrap()).unwrap();

@@ -11,7 +11,7 @@ use prost::Message as _;
 use serde_json::{Value as Json, json};
 
 use crate::support;
-use support::cluster::{Cluster, LEAST_MEMORY, Node, SLOW_ELECTIONS};
+use support::cluster::{Cluster, Node, SHORT_HISTORY, SLOW_ELECTIONS};
 use support::consistently;
 use support::grpc::{Client, Stream};
 use support::http::{DEFAULT_TIMEOUT, JsonStream, StreamItem, get, post, put};
@@ -61,6 +61,8 @@ fn a_revision_of_any_size_comes_in_one_response_or_in_fragments() {
     let delete = json!({"then": [{"op": "delete", "prefix": "k/"}]});
     node.send(&post("/v1/txn", delete.to_string())).expect_status(200);
 
+    // First, because the node closes a connection whose client does not read.
+    let StreamItem::Entry(line) = as_json.next(DEFAULT_TIMEOUT).unwrap() else { panic!() };
     let mut events = Vec::new();
     loop {
         let response: WatchResponse = fragments.next().unwrap();
@@ -72,7 +74,7 @@ fn a_revision_of_any_size_comes_in_one_response_or_in_fragments() {
     }
     let response: WatchResponse = whole.next().unwrap();
     assert!(events.len() == 1504 && response.events == events);
-    let StreamItem::Entry(line) = as_json.next(DEFAULT_TIMEOUT).unwrap() else { panic!() };
+
     assert!(line["result"] == serde_json::to_value(&response).unwrap());
 }
 
@@ -104,7 +106,7 @@ fn thousands_of_watches_in_one_stream_catch_up_and_then_report_progress() {
 
 #[test]
 fn an_idle_watch_outlives_the_history_and_a_resumed_one_does_not() {
-    let cluster = Cluster::start(1, &LEAST_MEMORY);
+    let cluster = Cluster::start(1, &SHORT_HISTORY);
     let node = &cluster.nodes[0];
     let start_revision = write(node, "quiet/a", "1");
     let mut idle = watch(node, prefix("quiet"));
@@ -112,12 +114,15 @@ fn an_idle_watch_outlives_the_history_and_a_resumed_one_does_not() {
         let mut stream = watch(node, WatchCreateRequest { start_revision, ..prefix("quiet") });
         stream.next::<WatchResponse>().unwrap()
     };
-    let overwrite = |times| (0..times).for_each(|_| _ = write(node, "hot", vec![1; 1 << 20]));
-    overwrite(16);
-    assert_eq!(resume().events.len(), 1, "the history uses what the state leaves free");
-    overwrite(8);
+    assert_eq!(resume().events.len(), 1);
+    node.prune_history(start_revision.unsigned_abs());
     assert!(resume().compact_revision > start_revision);
-    assert!(node.send(&get("/v1/cluster/doctor")).text().contains("short_history"));
+    let doctor = node.send(&get("/v1/cluster/doctor")).text();
+    assert!(
+        doctor.contains("short_history")
+            && doctor.contains("address:127.0.0.1 writes most (100 %)"),
+        "{doctor}"
+    );
     let revision = write(node, "quiet/a", "2");
     assert_eq!(idle.next::<WatchResponse>().unwrap().header.unwrap().revision, revision);
 }

@@ -291,8 +291,9 @@ fn a_full_node_raises_an_alarm_and_refuses_an_oversized_response() {
     };
     assert_eq!(alarms(&mut client, AlarmAction::Get), Ok(Vec::new()));
     assert_eq!(alarms(&mut client, AlarmAction::Activate).unwrap_err().0, 12);
-    for key in 'a'..='p' {
-        set(&mut client, &key.to_string(), &"x".repeat(1 << 20));
+    set(&mut client, "a", &"x".repeat(1 << 20));
+    for prefix in 0..16 {
+        cluster.nodes[0].send(&support::cluster::index_filler(prefix)).expect_status(200);
     }
     assert_eq!(alarms(&mut client, AlarmAction::Get), Ok(vec![AlarmType::Nospace.into()]));
     assert_eq!(cluster.nodes[0].send(&get("/health")).field("reason"), "ALARM NOSPACE");

@@ -77,10 +77,8 @@ fn a_full_state_accepts_deletes_and_then_writes_again() {
     let cluster = Cluster::start(3, &support::cluster::LEAST_MEMORY);
     let node = &cluster.nodes[0];
     // Sixteen of them reach the limit, but do not take the reserve for keys with a lease.
-    let photo = vec![7; 1 << 20];
     let write = |number: u32| {
-        let put = put(format!("/v1/kv/{number}"), photo.clone());
-        put.header("Idempotency-Key", number.to_string())
+        support::cluster::index_filler(number).header("Idempotency-Key", number.to_string())
     };
     (0..16).for_each(|number| drop(node.send(&write(number)).expect_status(200)));
     assert_eq!(node.send(&write(2)).expect_status(200).field("duplicate"), true);
@@ -95,14 +93,14 @@ fn a_full_state_accepts_deletes_and_then_writes_again() {
     // A worker that wants to free space needs a lock.
     node.send(&post("/v1/locks/jobs?ttl=10s", "")).expect_status(200);
     refused(put("/v1/kv/large?ttl=10s", vec![7; 5_000]));
-    let claim = |number| put(format!("/v1/kv/claim{number}?ttl=60s"), vec![7; 4_000]);
+    let claim = |number| put(format!("/v1/kv/claim{number:04000}?ttl=60s"), "");
     let claims: Vec<_> = (0..65).map(|number| node.send(&claim(number)).status).collect();
     assert_eq!((claims[0], claims[64]), (200, 507), "{claims:?}");
     let doctor = node.send(&get("/v1/cluster/doctor")).expect_status(200);
     assert_eq!(doctor.field("findings")[0]["code"], "state_full", "{doctor}");
     assert_eq!(doctor.field("writable"), false, "{doctor}");
     assert!(node.send(&get("/v1/cluster")).expect_status(200).field("fault_tolerance").is_null());
-    node.send(&delete("/v1/kv/0")).expect_status(200);
+    node.send(&post("/v1/txn", r#"{"then":[{"op":"delete","prefix":"0/"}]}"#)).expect_status(200);
     node.send(&put("/v1/kv/16", "x")).expect_status(200);
 }
 

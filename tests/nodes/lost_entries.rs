@@ -242,7 +242,7 @@ fn a_rollback_to_before_a_rejoin_is_treated_like_an_empty_disk() {
     for name in ["", "-2"] {
         cluster.nodes[victim].stop();
         // Copy over the existing directory: quarantined data stays.
-        for part in ["log", "snapshots"] {
+        for part in ["log", "state"] {
             let _ = fs::remove_dir_all(cluster.nodes[victim].data_dir.join(part));
         }
         copy(&old, &cluster.nodes[victim].data_dir);
@@ -341,7 +341,7 @@ fn a_node_with_a_missing_or_corrupt_log_or_snapshot_rejoins() {
     let small = ["--segment-size-bytes", "65536"];
     let mut cluster = Cluster::start(3, &[&flags[..], &small[..]].concat());
     let victim = cluster.followers()[0];
-    let snapshots = cluster.nodes[victim].data_dir.join("snapshots");
+    let snapshots = cluster.nodes[victim].data_dir.join("state");
     let mut last = raft_id(&cluster.nodes[victim]);
     for lost in ["log", "snapshot", "all snapshots"] {
         eventually("the log begins after a snapshot", WAIT_TIMEOUT, || {

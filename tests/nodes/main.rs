@@ -65,6 +65,7 @@ mod slow_disk;
 #[path = "../support/mod.rs"]
 mod support;
 mod systemd;
+mod tables;
 mod tenants;
 mod tokens;
 mod torture;

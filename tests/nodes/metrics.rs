@@ -281,7 +281,7 @@ fn a_snapshot_is_counted_measured_and_dated() {
     wait_until_above(node, "snapshot_duration_seconds_count", "op=\"create\"", 0.0);
     wait_until_above(node, "snapshot_size_bytes", "", 0.0);
     wait_until_above(node, "snapshot_timestamp_seconds", "", 1.6e9);
-    wait_until_above(node, "storage_size_bytes", "component=\"snapshots\"", 0.0);
+    wait_until_above(node, "storage_size_bytes", "component=\"checkpoint\"", 0.0);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bitacora_peer::envelope::{self, NodeIdentity};
-use bitacora_state::{State, snapshot};
+use bitacora_state::State;
 use bitacora_types::{ClusterId, Index, Position, RaftId, Term};
 use serde_json::{Value as Json, json};
 
@@ -289,8 +289,8 @@ fn a_garbage_snapshot_is_refused_and_the_node_continues() {
     }
     assert_all_accept_writes(&cluster);
     assert_eq!(terms(&cluster), before, "a node exited or an election began");
-    let kept: Vec<_> = std::fs::read_dir(node.data_dir.join("snapshots")).unwrap().collect();
-    assert!(kept.is_empty(), "left behind: {kept:?}");
+    let kept: Vec<_> = std::fs::read_dir(node.data_dir.join("state")).unwrap().collect();
+    assert_eq!(kept.len(), 1, "more than the manifest: {kept:?}");
 }
 
 #[test]
@@ -329,9 +329,17 @@ fn send_snapshot(node: &Node, message: &[u8]) -> Response {
 /// it.
 fn install_snapshot(node: &Node, link: &PeerLink, term: u64, covered: (u64, u64)) {
     let mut state = State::new();
-    state.apply(Position { term: Term::new(covered.0), index: Index::new(covered.1) }, None);
+    state
+        .apply(Position { term: Term::new(covered.0), index: Index::new(covered.1) }, None)
+        .unwrap();
     let meta = snapshot_meta(covered);
-    let bytes = snapshot::encode(state.current(), &meta).collect::<Vec<_>>().concat();
+    let os = bitacora_os::Os {
+        disk: std::sync::Arc::new(bitacora_os::fake::MemDisk::new()),
+        ..bitacora_os::Os::system()
+    };
+    let storage = bitacora_consensus::archive::restore::create_storage(&os, "/".as_ref()).unwrap();
+    let bytes =
+        storage.checkpoint(state.current(), meta.into()).unwrap().read_stream(0, u64::MAX).unwrap();
     let total = bytes.len() as u64;
     let message = link.snapshot(term, covered, total, &bytes);
     let response = send_snapshot(node, &message).expect_status(200);
@@ -385,7 +393,8 @@ fn an_aborted_snapshot_transfer_does_not_block_the_next_one() {
     let before = terms(&cluster);
     let node = &cluster.nodes[follower];
     let link = PeerLink::between(&cluster, leader, follower);
-    let chunk = vec![0x5a; 512 * KIB];
+    // The beginning of a long manifest.
+    let chunk = (1_u32 << 20).to_le_bytes().repeat(128 * KIB);
     let total = 4 * chunk.len() as u64;
     let message = link.snapshot(link.term, (link.term, 1_000_000), total, &chunk);
     let sent = post("/snapshot", message).encode();

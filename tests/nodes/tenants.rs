@@ -209,7 +209,7 @@ fn a_large_range_is_complete_in_both_encodings_and_a_heavy_entry_is_applied() {
 }
 
 #[test]
-fn a_long_read_pays_for_the_old_values_that_it_keeps() {
+fn a_long_read_pays_for_the_old_keys_that_it_keeps() {
     let (cluster, app, evil) = start(&LEAST_MEMORY);
     let node = &cluster.nodes[0];
     for batch in 0..15 {
@@ -230,7 +230,7 @@ fn a_long_read_pays_for_the_old_values_that_it_keeps() {
     let response = std::thread::scope(|scope| {
         let reader = scope.spawn(|| read.read_head().ok());
         while !reader.is_finished() {
-            node.send(&put("/v1/kv/app/hot", vec![1; 500_000]).token(&app)).expect_status(200);
+            node.send(&support::cluster::index_filler("app").token(&app)).expect_status(200);
         }
         reader.join().unwrap()
     });

@@ -57,14 +57,17 @@ fn doctor_and_a_metric_warn_before_a_token_expires_and_the_printed_command_renew
     let new = NewToken { id, name, hash: [7; 32], rights: Rights::ADMIN, expiry };
     let (origin, command) = ("a".parse().unwrap(), Command::Token(TokenChange::Create(new)));
     let proposal = Proposal { wall_unix_ms: 0, origin, principal: None, command };
-    state.apply(Position { term: Term::new(3), index: Index::new(5) }, Some(proposal));
+    state.apply(Position { term: Term::new(3), index: Index::new(5) }, Some(proposal)).unwrap();
     let mut cluster = Cluster::unstarted(1, &[]);
     let node = &mut cluster.nodes[0];
     let (data_dir, log_dir) = (&node.data_dir, &node.data_dir.join("log"));
     let (name, url) = (node.name.parse().unwrap(), node.url().parse().unwrap());
     std::fs::create_dir_all(data_dir).unwrap();
     let target = RestoreTarget { data_dir, log_dir, name, url, index: Index::new(9) };
-    restore(&Os::system(), &state, &target).unwrap();
+    let storage =
+        bitacora_consensus::archive::restore::create_storage(&Os::system(), target.data_dir)
+            .unwrap();
+    restore(&Os::system(), (&state, storage.import()), &target).unwrap();
     node.start();
     cluster.wait_until_ready();
 

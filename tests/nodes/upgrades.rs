@@ -54,9 +54,25 @@ fn a_directory_in_an_unsupported_format_is_refused_and_left_untouched() {
     assert_eq!(cluster.nodes[0].send(&get("/v1/kv/colour")).expect_status(200).text(), "blue");
 }
 
+/// Only its export can be read.
+fn check_format_9(mut cluster: Cluster, release: &Path) {
+    let node = &mut cluster.nodes[0];
+    let before = checksums(&node.data_dir);
+    node.start();
+    assert_eq!((node.wait_for_exit(WAIT_TIMEOUT), checksums(&node.data_dir)), (1, before));
+    fs::remove_dir_all(&node.data_dir).unwrap();
+    node.start();
+    cluster.wait_until_ready();
+    let script = format!(
+        "bitacora import '{}/export.ndjson' && bitacora get colour | grep blue",
+        release.display()
+    );
+    cluster.nodes[0].shell(&script, 0);
+}
+
 /// `scripts/release/freeze` writes these files.
 #[test]
-fn the_data_of_each_release_is_served_and_replicated_to_a_new_node() {
+fn the_data_of_each_release_is_served_or_imported() {
     let releases = fs::read_dir("tests/data/releases").unwrap().map(|it| it.unwrap().path());
     let releases: Vec<_> = releases.filter(|path| path.is_dir()).collect();
     assert!(!releases.is_empty());
@@ -65,6 +81,10 @@ fn the_data_of_each_release_is_served_and_replicated_to_a_new_node() {
         let (node, release) = (&mut cluster.nodes[0], release.canonicalize().unwrap());
         let (from, to) = (release.display(), node.data_dir.display());
         node.shell(&format!("mkdir -p '{to}' && tar -xzf '{from}/node1.tar.gz' -C '{to}'"), 0);
+        if release.ends_with("0.1.0") {
+            check_format_9(cluster, &release);
+            continue;
+        }
         node.shell(&format!("bitacora backup verify '{from}/backup.bitacora'"), 0);
         let url = node.url();
         node.move_to(node.port, &["--advertise", &url]);

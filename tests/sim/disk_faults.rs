@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bitacora::node::NodeError;
 use bitacora_consensus::Status;
-use bitacora_consensus::identity::{self, SNAPSHOT_SUFFIX};
+use bitacora_consensus::identity;
 use bitacora_os::fake::{MemDisk, TearPolicy};
 use bitacora_types::RaftId;
 use rand::RngExt;
@@ -42,7 +42,8 @@ fn corruptible_files(files: &[(PathBuf, u64)]) -> Vec<(PathBuf, u64)> {
     let matters = |path: &PathBuf| {
         let name = path.file_name().unwrap().to_string_lossy();
         (is_log(path) && Some(path) != newest.as_ref())
-            || name.ends_with(SNAPSHOT_SUFFIX)
+            || name.ends_with(".checkpoint")
+            || name == "manifest"
             || name == identity::FILE_NAME
     };
     files.iter().filter(|(path, length)| *length > 0 && matters(path)).cloned().collect()

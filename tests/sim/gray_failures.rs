@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::http::Request;
 use bitacora_os::fake::TearPolicy;
-use bitacora_state::{HistoryLimit, State};
+
 use bitacora_types::{Key, Value};
 use bytes::Bytes;
 use futures_util::future::select_all;
@@ -180,11 +180,6 @@ impl Simulation {
             let txn = json!({"if": account("1000"), "then": account("0"), "else": account("1")});
             let status = send(&self.net, via, "POST", "/v1/txn", txn.to_string()).await;
             ensure(status != 400, "the transaction is not valid")?;
-            // Otherwise the next snapshot would find the old value in the history.
-            for at in victims {
-                let forget = |state: &mut State| state.set_history_limit(HistoryLimit::of_bytes(0));
-                self.consensus(*at).unwrap().raft.tamper(forget);
-            }
         }
         for at in victims {
             let knows =

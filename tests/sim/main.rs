@@ -25,6 +25,7 @@ mod client;
 mod counter;
 mod disk_faults;
 mod disk_rollback;
+mod documents;
 mod etcd;
 mod gray_failures;
 mod host;
@@ -42,6 +43,7 @@ mod replicate;
 mod restore;
 mod run;
 mod secret_rotation;
+mod tables;
 mod token_client;
 mod upgrade;
 mod wal_driver;
@@ -64,7 +66,10 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 47] = [
+const REQUIRED_COUNTERS: [&str; 50] = [
+    "value_cache_misses",
+    "damaged_tables_replaced",
+    "old_documents_read",
     "liveness: slow disks",
     "liveness: thin link",
     "liveness: one way links",

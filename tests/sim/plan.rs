@@ -29,8 +29,9 @@ pub struct Plan {
     pub disk_latency_us: (u64, u64),
     /// Time that a follower needs to decode a snapshot, as if the state were large.
     pub snapshot_decode_time: Duration,
-    /// Memory for recent changes.
-    pub changes_max_bytes: u64,
+    pub history_max_bytes: u64,
+    /// The size of a table, and of the cache of values.
+    pub table_bytes: u64,
     /// Maximum size of the state. 0: no client fills it.
     pub state_max_bytes: u64,
     /// Whether nodes and clients must authenticate.
@@ -73,6 +74,7 @@ pub enum Fault {
     DiskError,
     FullDisk,
     BitFlip,
+    TableDamage,
     DiskLoss,
     DiskRollback,
     Stop,
@@ -84,7 +86,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::Kill,
         Self::PowerLoss,
         Self::PowerLossMidWrite,
@@ -104,6 +106,7 @@ impl Fault {
         Self::DiskError,
         Self::FullDisk,
         Self::BitFlip,
+        Self::TableDamage,
         Self::DiskLoss,
         Self::DiskRollback,
         Self::Stop,
@@ -136,6 +139,7 @@ impl Fault {
             Self::DiskError => "fault: disk error",
             Self::FullDisk => "fault: full disk",
             Self::BitFlip => "fault: bit flip",
+            Self::TableDamage => "fault: table damage",
             Self::DiskLoss => "fault: lost disk",
             Self::DiskRollback => "fault: disk rollback",
             Self::Stop => "fault: stop",
@@ -168,6 +172,7 @@ impl Fault {
             | Self::DiskError
             | Self::FullDisk
             | Self::BitFlip
+            | Self::TableDamage
             | Self::DiskLoss
             | Self::DiskRollback
             | Self::Stop
@@ -228,10 +233,11 @@ impl Plan {
             fault_duration,
             faults: FaultWeights(faults),
             snapshot_decode_time: ms([0, 0, 2_000, 30_000][random.random_range(0..4)]),
-            changes_max_bytes: [60_000, 200_000, 1 << 28][random.random_range(0..3)],
+            history_max_bytes: [10_000, 60_000, 1 << 28][random.random_range(0..3)],
+            table_bytes: [3_000, 12_000, 100_000][random.random_range(0..3)],
             // Enough for the other clients: their keys grow by less than 200 bytes per second.
             state_max_bytes: match seed % 4 {
-                0 => 20_000 + 250 * fault_duration.as_secs(),
+                0 => 25_000 + 250 * fault_duration.as_secs(),
                 _ => 0,
             },
             has_secret: seed % 3 == 1,
@@ -285,7 +291,9 @@ impl Plan {
         config.log.snapshot_entries = self.snapshot_entries;
         config.log.keep_bytes = self.keep_bytes;
         config.log.cache_bytes = self.cache_bytes;
-        config.log.changes_max_bytes = self.changes_max_bytes;
+        config.log.history_max_bytes = self.history_max_bytes;
+        config.log.table_bytes = self.table_bytes;
+        config.log.index_and_cache_bytes = 0;
         config.log.disk_reserve_bytes = self.segment_bytes * 2;
         config.limits.body_max_bytes = 1024;
         config.limits.memory_max_bytes = bitacora_config::MEMORY_MIN_BYTES;

@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use axum::http::Request;
 use bitacora::node::LOG_DIR;
-use bitacora_consensus::archive::backup::{self, Backup, VerifiedBackup};
-use bitacora_consensus::archive::restore::{RestoreTarget, restore, restored_index};
+use bitacora_consensus::archive::backup::{self, Backup};
+use bitacora_consensus::archive::restore::{
+    RestoreTarget, create_storage, restore, restored_index,
+};
 use bitacora_os::Os;
 use bitacora_os::fake::TearPolicy;
 use bitacora_os::random::Random;
@@ -23,13 +25,14 @@ use crate::run::Simulation;
 const OPERATOR_DELAY: Duration = Duration::from_secs(1);
 
 /// A backup, and when it was taken.
-pub struct TakenBackup(VerifiedBackup, Instant);
+pub struct TakenBackup(Vec<u8>, Instant);
 
 impl Simulation {
     pub fn take_backup(&self) -> Option<TakenBackup> {
         let backup = Backup::create(&self.consensus(self.leader()?)?.raft).unwrap()?;
-        let bytes = backup.chunks().collect::<Vec<_>>().concat();
-        Some(TakenBackup(backup::read_and_verify(&bytes[..]).unwrap(), Instant::now()))
+        // The leader may have a damaged table.
+        let chunks: Vec<_> = backup.chunks().collect::<Result<_, _>>().ok()?;
+        Some(TakenBackup(chunks.concat(), Instant::now()))
     }
 
     pub async fn check_restores(&mut self, backup: &TakenBackup) {
@@ -55,7 +58,7 @@ impl Simulation {
     }
 
     /// Starts a new cluster of one node. Its clock agrees with that of the backup.
-    async fn restore(&self, TakenBackup(backup, taken_at): &TakenBackup) -> Self {
+    async fn restore(&self, TakenBackup(bytes, taken_at): &TakenBackup) -> Self {
         let mut run = Self::new(Arc::new(Plan {
             initial_members: 1,
             has_secret: false,
@@ -65,7 +68,9 @@ impl Simulation {
             ..Plan::clone(&self.plan)
         }));
         let host = &run.hosts[0];
-        let now = Duration::from_millis(backup.header.created_unix_ms) + taken_at.elapsed();
+        let mut bytes = bytes.as_slice();
+        let (header, _) = backup::read_header(&mut bytes).unwrap();
+        let now = Duration::from_millis(header.created_unix_ms) + taken_at.elapsed();
         let clock = host.clock();
         host.jump_clock(now.as_millis() as i64 - clock.wall_unix_ms() as i64);
         let data_dir = Path::new("/data");
@@ -75,15 +80,18 @@ impl Simulation {
             name: Plan::name(0),
             url: Plan::url(0),
             index: restored_index(
-                bitacora_types::Index::new(backup.header.index),
-                backup.header.created_unix_ms,
+                bitacora_types::Index::new(header.index),
+                header.created_unix_ms,
                 clock.wall_unix_ms(),
             )
             .unwrap(),
         };
         let random = Random::from_seed(clock.wall_unix_ms());
-        restore(&Os { clock, disk: Arc::new(host.disk.clone()), random }, &backup.state, &target)
-            .unwrap();
+        let os = Os { clock, disk: Arc::new(host.disk.clone()), random };
+        let storage = create_storage(&os, data_dir).unwrap();
+        let mut values = storage.import();
+        let state = backup::read_state(bytes, header, &mut values).unwrap().state;
+        restore(&os, (&state, values), &target).unwrap();
         run.bootstrap().await;
         run
     }

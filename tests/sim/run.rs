@@ -28,6 +28,7 @@ use crate::client::ClientContext;
 use crate::counter::{self, CounterClient};
 use crate::disk_faults::BitFlip;
 use crate::disk_rollback::DiskImage;
+use crate::documents;
 use crate::host::{Host, derive_seed};
 use crate::invariants::InvariantChecker;
 use crate::lease_client::LeaseClient;
@@ -90,6 +91,8 @@ pub struct Simulation {
     pub lost_disk: Option<usize>,
     /// The corrupt byte on that disk, until it is detected or known to be harmless.
     pub bit_flip: Option<BitFlip>,
+    /// The table with a flipped bit, and its host, until the file is removed.
+    pub damaged_table: Option<(usize, std::path::PathBuf)>,
     /// An older copy of a node's disk.
     pub disk_image: Option<DiskImage>,
     /// The node whose disk has lost entries that the node had acknowledged.
@@ -134,7 +137,8 @@ pub async fn run(plan: Plan) -> Report {
     let lease_clients = LeaseClient::pair(&clients).map(|holder| client_scope.spawn(holder.run()));
     let lock_clients =
         LockClient::all(&clients).into_iter().map(|locker| client_scope.spawn(locker.run()));
-    let lock_clients: Vec<_> = lock_clients.collect();
+    let documents = client_scope.spawn(documents::run(clients.clone()));
+    let lock_clients: Vec<_> = lock_clients.chain([documents]).collect();
     let filler =
         (plan.state_max_bytes > 0).then(|| client_scope.spawn(quota_client::run(clients.clone())));
     let token_client =
@@ -199,6 +203,7 @@ fn from_metrics(metrics: &Metrics) -> BTreeMap<&'static str, u64> {
     };
     let snapshots = "bitacora_snapshots_total";
     BTreeMap::from([
+        ("value_cache_misses", sum("bitacora_value_cache_misses_total", &[])),
         ("snapshots", sum(snapshots, &["op=\"create\"", "result=\"ok\""])),
         ("snapshot_installs", sum(snapshots, &["op=\"install\"", "result=\"ok\""])),
     ])
@@ -221,6 +226,7 @@ impl Simulation {
             leaving: BTreeMap::new(),
             lost_disk: None,
             bit_flip: None,
+            damaged_table: None,
             disk_image: None,
             rolled_back: None,
             secrets: None,
@@ -248,6 +254,7 @@ impl Simulation {
         // second cluster (docs/adr/0014). So the operator starts them in join mode.
         let initial_members = &self.hosts[..self.plan.initial_members];
         let joins = self.checks.rounds() > 0 && !initial_members.iter().any(Host::has_identity);
+        self.check_durable_tables(at);
         self.hosts[at].start(joins);
         if let Some(process) = &self.hosts[at].process {
             self.checks.on_process_start(at, process.internals.clone());
@@ -539,6 +546,7 @@ impl Simulation {
             }
             Fault::FullDisk => self.fill_disk(at),
             Fault::BitFlip => return self.inject_bit_flip(at).await,
+            Fault::TableDamage => return self.damage_table(at),
             Fault::DiskLoss => return self.inject_disk_loss(at).await,
             Fault::DiskRollback => return Box::pin(self.inject_disk_rollback(at)).await,
             Fault::Stop => {
@@ -781,8 +789,8 @@ impl Simulation {
         members.is_empty() || self.views(&members).iter().any(|view| view.leases_len() > 0)
     }
 
-    fn views(&self, members: &[usize]) -> Vec<StateView> {
-        members.iter().map(|at| self.consensus(*at).unwrap().raft.view()).collect()
+    pub fn views(&self, members: &[usize]) -> Vec<StateView> {
+        members.iter().map(|at| self.consensus(*at).unwrap().raft.view().blocking()).collect()
     }
 
     /// Collects the log and the final state of every member, and checks the history.
@@ -800,6 +808,7 @@ impl Simulation {
         while Instant::now() < deadline && self.has_leases() {
             self.tick().await;
         }
+        self.wait_for_repairs().await;
         let client_scope = SimulatedProcess::new(0);
         if !self.wait_for_convergence(&client_scope, clients).await {
             return;
@@ -818,9 +827,12 @@ impl Simulation {
         let mirror = watcher.read_to(last, &members).await;
         for (at, view) in members.into_iter().zip(views) {
             let item =
-                |(key, entry): (&bitacora_types::Key, &bitacora_types::KeyEntry)| ScannedKey {
+                |(key, entry): (&bitacora_types::Key, &bitacora_types::IndexEntry)| ScannedKey {
                     key: key.to_string_lossy().into_owned(),
-                    value: String::from_utf8_lossy(entry.value().as_bytes()).into_owned(),
+                    value: String::from_utf8_lossy(
+                        view.values().load(key, entry).unwrap().value().as_bytes(),
+                    )
+                    .into_owned(),
                     modify_index: entry.metadata().modify_index.get(),
                     create_index: Some(entry.metadata().create_index.get()),
                     version: Some(entry.metadata().version),
@@ -848,6 +860,7 @@ impl Simulation {
                     scan.node
                 ));
             }
+            scan.items.retain(|item| !item.key.starts_with(documents::PREFIX));
             let accounts = scan.items.extract_if(.., |item| item.key.starts_with(bank::PREFIX));
             let accounts: Vec<i64> = accounts.map(|item| item.value.parse().unwrap()).collect();
             if accounts != balances {

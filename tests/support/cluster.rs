@@ -39,7 +39,25 @@ pub struct Node {
     wrapper: Vec<String>,
 }
 
+/// A history of about 2 MiB.
+pub const SHORT_HISTORY: [&str; 2] = ["--history-max-bytes=2MiB", "--snapshot-log-bytes=1MiB"];
+
+/// A write of long keys that take 1 MiB of the index. Large values would take almost none.
+pub fn index_filler(prefix: impl std::fmt::Display) -> Request {
+    let pair = |number| (format!("{:x<3904}", format!("{prefix}/{number}")), "");
+    http::post("/write", (0..256).map(pair).collect::<serde_json::Value>().to_string())
+}
+
 impl Node {
+    /// With [`SHORT_HISTORY`]: overwrites the key `hot` until the entry `index` is pruned.
+    pub fn prune_history(&self, index: u64) {
+        eventually("the history is pruned", WAIT_TIMEOUT, || {
+            self.send(&http::put("/v1/kv/hot", vec![7; 1 << 20])).expect_status(200);
+            (self.send(&get("/v1/history/none")).field("complete_from").as_u64()? > index)
+                .then_some(())
+        });
+    }
+
     pub fn start(&mut self) {
         assert!(self.process.is_none(), "{} is already running", self.name);
         // Tests can also run another build of the binary, such as a release.

@@ -143,7 +143,7 @@ pub struct Report {
     pub disk_free_bytes: Option<u64>,
     /// Whether it refuses writes because of too little space.
     pub disk_full: bool,
-    /// Whether its keys and values have reached their limit.
+    /// Whether its index of keys has reached its limit.
     pub state_full: bool,
     /// Its resident memory without the page cache; null on systems other than Linux.
     pub memory_used_bytes: Option<u64>,
@@ -153,8 +153,16 @@ pub struct Report {
     pub backup_error: Option<String>,
     /// How far back its history reaches; null if it has no changes.
     pub history_age_ms: Option<u64>,
-    /// Whether memory limits that history.
+    /// Whether `history_max_bytes` or the free disk space limits that history.
     pub history_full: bool,
+    /// Which tenant writes most, while it leads.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub largest_writer: Option<String>,
+    /// How many of its files of values or history are damaged.
+    pub damaged_tables: u64,
+    /// Why it cannot apply the next entry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub apply_blocked: Option<String>,
     /// What was scarce in the last minute, and for which tenant.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shortage: Option<String>,

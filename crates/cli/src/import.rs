@@ -26,6 +26,7 @@ use super::export::{END_LINE, FORMAT, Header, KeyLine, Pages, VERSION, decode_fi
 use super::options::ClientArgs;
 use super::output::{self, OutputFormat, escape_and_truncate};
 use super::progress::Progress;
+use super::spool::{Spool, Spooled};
 
 /// Limits of one transaction. It may have one larger value.
 const BATCH_KEYS_MAX: usize = 1000;
@@ -51,12 +52,14 @@ pub struct ImportArgs {
     client: ClientArgs,
 }
 
+/// The lease in the exported cluster, and its TTL in milliseconds.
+type ExportedLease = (LeaseId, u64);
+
 /// What a key should be.
 #[derive(Debug)]
 struct Record {
-    value: Value,
-    /// The lease in the exported cluster, and its TTL in milliseconds.
-    lease: Option<(LeaseId, u64)>,
+    value: Spooled,
+    lease: Option<ExportedLease>,
     /// The key has this lease now.
     has_lease: bool,
     /// The key has a value that is at least as long now.
@@ -83,7 +86,8 @@ pub async fn import(args: ImportArgs) -> Result<Exit, CliError> {
         let reason = "an import takes many requests, so there is no curl command for it";
         return Err(CliError::Usage(reason.to_owned()));
     }
-    let (header, records) = read_export(&args.file)?;
+    let mut values = Spool::new();
+    let (header, records) = read_export(&args.file, &mut values)?;
     if args.prune && records.is_empty() {
         return Err(CliError::Other(
             "the export has no keys, so --prune would only delete. Check its prefix and --at, or \
@@ -95,6 +99,7 @@ pub async fn import(args: ImportArgs) -> Result<Exit, CliError> {
         client: args.client.client()?,
         timeout: args.client.timeout,
         is_same_cluster: false,
+        values,
         leases: BTreeMap::new(),
         summary: Summary::default(),
     };
@@ -110,7 +115,7 @@ pub async fn import(args: ImportArgs) -> Result<Exit, CliError> {
             "bitacora: the import stops after {written} keys written and {deleted} deleted. \
              Repeat it with the same export: it skips the keys that are equal"
         ));
-        return Err(error.into());
+        return Err(error);
     }
     let Summary { written, deleted, unchanged, expired, failed } = importer.summary;
     let note = if args.dry_run { "dry run: " } else { "" };
@@ -129,21 +134,27 @@ fn describe((key, record): &Change) -> String {
     format!("{verb} {}", escape_and_truncate(&key.to_string_lossy(), 200))
 }
 
-fn read_export(file: &Path) -> Result<(Header, BTreeMap<Key, Record>), CliError> {
+fn read_export(
+    file: &Path,
+    values: &mut Spool,
+) -> Result<(Header, BTreeMap<Key, Record>), CliError> {
     let is_stdin = file.as_os_str() == "-";
     let name = if is_stdin { "stdin".to_owned() } else { file.display().to_string() };
     let parsed = if is_stdin {
-        parse_export(io::stdin().lock())
+        parse_export(io::stdin().lock(), values)
     } else {
         let failed = |error| CliError::io(format!("cannot read {name}"), error);
         let file = File::open(file).map_err(failed)?;
         let length = file.metadata().ok().map(|it| it.len());
-        parse_export(BufReader::new(Progress::bytes("reading", length).wrap_read(file)))
+        parse_export(BufReader::new(Progress::bytes("reading", length).wrap_read(file)), values)
     };
     parsed.map_err(|reason| CliError::Other(format!("{name}: {reason}. Nothing was imported")))
 }
 
-fn parse_export(reader: impl BufRead) -> Result<(Header, BTreeMap<Key, Record>), String> {
+fn parse_export(
+    reader: impl BufRead,
+    values: &mut Spool,
+) -> Result<(Header, BTreeMap<Key, Record>), String> {
     let mut lines = reader.lines().zip(1_u64..);
     let first = lines.next().and_then(|(line, _)| line.ok()).unwrap_or_default();
     let header = serde_json::from_str(&first).ok().filter(|it: &Header| it.format == FORMAT);
@@ -161,7 +172,9 @@ fn parse_export(reader: impl BufRead) -> Result<(Header, BTreeMap<Key, Record>),
             END_LINE => has_ended = true,
             line => {
                 let line = serde_json::from_str(line).map_err(|error| invalid(&error))?;
-                let (key, record) = decode(line).map_err(|reason| invalid(&reason))?;
+                let (key, value, lease) = decode(line).map_err(|reason| invalid(&reason))?;
+                let value = values.push(&value).map_err(|error| error.to_string())?;
+                let record = Record { value, lease, has_lease: false, fits: false };
                 if records.insert(key, record).is_some() {
                     return Err(invalid(&"an earlier line has the same key"));
                 }
@@ -174,7 +187,7 @@ fn parse_export(reader: impl BufRead) -> Result<(Header, BTreeMap<Key, Record>),
     Ok((header, records))
 }
 
-fn decode(line: KeyLine) -> Result<(Key, Record), String> {
+fn decode(line: KeyLine) -> Result<(Key, Value, Option<ExportedLease>), String> {
     let text = |error: bitacora_types::ValidationError| error.to_string();
     let key = Key::new(decode_field("key", line.key, line.key_base64)?).map_err(text)?;
     let value = decode_field("value", line.value, line.value_base64)?;
@@ -184,10 +197,11 @@ fn decode(line: KeyLine) -> Result<(Key, Record), String> {
         (Some(lease), Some(ttl_ms)) => Some((lease.parse().map_err(text)?, ttl_ms)),
         _ => return Err("expected both lease and ttl_ms, or neither".to_owned()),
     };
-    Ok((key, Record { value: value.map_err(text)?, lease, has_lease: false, fits: false }))
+    Ok((key, value.map_err(text)?, lease))
 }
 
 struct Importer {
+    values: Spool,
     client: Client,
     timeout: Duration,
     /// Whether the ids of leases in the export mean the same here.
@@ -213,19 +227,15 @@ impl Importer {
             self.is_same_cluster = page.cluster_id == header.cluster_id;
             progress.advance(page.items.len());
             for line in KeyLine::from_page(page) {
-                let (key, current) = decode(line).map_err(CliError::Other)?;
+                let (key, value, lease) = decode(line).map_err(CliError::Other)?;
                 let Some(record) = records.get_mut(&key) else {
                     deletions.extend(prune.then_some((key, None)));
                     continue;
                 };
-                record.has_lease = record.lease == current.lease
-                    && (self.is_same_cluster || record.lease.is_none());
-                record.fits =
-                    record.value.stored_bytes().len() <= current.value.stored_bytes().len();
-                let is_equal = |one: &Value, other: &Value| {
-                    (one.as_bytes(), one.content_type()) == (other.as_bytes(), other.content_type())
-                };
-                if record.has_lease && is_equal(&record.value, &current.value) {
+                record.has_lease =
+                    record.lease == lease && (self.is_same_cluster || record.lease.is_none());
+                record.fits = record.value.stored_len <= value.stored_bytes().len();
+                if record.has_lease && self.values.get(record.value)? == value {
                     records.remove(&key);
                     self.summary.unchanged += 1;
                 }
@@ -240,12 +250,15 @@ impl Importer {
 
     /// Applies the changes in transactions. Splits one that is refused, to find the keys that fail,
     /// or to free space with its first part.
-    async fn apply(&mut self, changes: &[Change]) -> Result<(), Error> {
+    async fn apply(&mut self, changes: &[Change]) -> Result<(), CliError> {
         let mut progress = Progress::keys("importing", Some(changes.len() as u64));
         let mut pending = batches(changes);
         pending.reverse();
         while let Some(batch) = pending.pop() {
-            match (self.send(batch).await, batch) {
+            let records =
+                batch.iter().map(|(_, record)| record.as_ref().map(|it| self.values.get(it.value)));
+            let values = records.map(Option::transpose).collect::<Result<_, _>>()?;
+            match (self.send(batch, values).await, batch) {
                 (Ok(()), _) => self.count_applied(batch),
                 (Err(Error::Refused { problem, .. }), [change])
                     if is_about_keys(problem.status) =>
@@ -265,7 +278,7 @@ impl Importer {
                     pending.extend([second, first]);
                     continue;
                 }
-                (Err(error), _) => return Err(error),
+                (Err(error), _) => return Err(error.into()),
             }
             progress.advance(batch.len());
         }
@@ -278,11 +291,11 @@ impl Importer {
         self.summary.deleted += changes.len() - written;
     }
 
-    async fn send(&mut self, batch: &[Change]) -> Result<(), Error> {
+    async fn send(&mut self, batch: &[Change], values: Vec<Option<Value>>) -> Result<(), Error> {
         self.find_leases(batch).await?;
-        let operation = |(key, record): &Change| {
+        let operation = |((key, record), value): (&Change, Option<Value>)| {
             let key = BASE64.encode(key.as_bytes());
-            let Some(Record { value, lease, has_lease, .. }) = record else {
+            let (Some(Record { lease, has_lease, .. }), Some(value)) = (record, value) else {
                 return json!({"op": "delete", "key_base64": key});
             };
             let mut operation = json!({
@@ -300,7 +313,7 @@ impl Importer {
             }
             operation
         };
-        self.transact(batch.iter().map(operation).collect()).await.map(drop)
+        self.transact(batch.iter().zip(values).map(operation).collect()).await.map(drop)
     }
 
     /// Makes sure that each lease of these changes has one in this cluster.
@@ -352,7 +365,7 @@ const fn is_about_keys(status: u16) -> bool {
 
 fn batches(mut changes: &[Change]) -> Vec<&[Change]> {
     let size = |(key, record): &Change| {
-        key.as_bytes().len() + record.as_ref().map_or(0, |it| it.value.stored_bytes().len())
+        key.as_bytes().len() + record.as_ref().map_or(0, |it| it.value.stored_len)
     };
     let mut batches = Vec::new();
     while !changes.is_empty() {
@@ -376,12 +389,13 @@ mod tests {
 
     #[test]
     fn an_export_of_0_1_0_is_read_and_every_truncation_is_refused() {
-        let (header, records) = parse_export(GOLDEN.as_bytes()).unwrap();
+        let values = &mut Spool::new();
+        let (header, records) = parse_export(GOLDEN.as_bytes(), values).unwrap();
         assert_eq!((header.prefix.as_str(), records.len()), ("app/", 3));
-        let binary = &records[&Key::new(b"app/\xff").unwrap()].value;
+        let binary = values.get(records[&Key::new(b"app/\xff").unwrap()].value).unwrap();
         assert_eq!((binary.as_bytes(), binary.content_type()), (&b"\xff\0"[..], "image/png"));
         for length in 0..GOLDEN.trim_end().len() {
-            assert!(parse_export(&GOLDEN.as_bytes()[..length]).is_err(), "cut at {length}");
+            assert!(parse_export(&GOLDEN.as_bytes()[..length], values).is_err(), "cut at {length}");
         }
     }
 
@@ -394,7 +408,8 @@ mod tests {
             ("/wA=", "?", "line 4: value_base64"),
             ("\"version\":1", "\"version\":2", "use a newer release"),
         ] {
-            let error = parse_export(GOLDEN.replace(old, new).as_bytes()).unwrap_err();
+            let error =
+                parse_export(GOLDEN.replace(old, new).as_bytes(), &mut Spool::new()).unwrap_err();
             assert!(error.contains(expected), "{error}");
         }
     }

@@ -21,6 +21,7 @@ pub mod options;
 pub mod output;
 pub mod progress;
 pub mod secret;
+mod spool;
 pub mod status;
 pub mod token;
 pub mod verify;

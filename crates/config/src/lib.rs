@@ -81,7 +81,8 @@ impl Config {
         self.limits.state_max_bytes = total_bytes / MEMORY_PER_STATE_BYTE;
         self.limits.requests_max_bytes = total_bytes / 5;
         self.limits.backlog_max_bytes = limits.backlog_max_bytes.min(total_bytes / 16);
-        self.log.changes_max_bytes = total_bytes / 16 * 5;
+        self.log.index_and_cache_bytes = total_bytes / 32 * 9;
+        self.log.table_bytes = log.table_bytes.min(total_bytes / 64);
         self.log.cache_bytes = log.cache_bytes.min(total_bytes / 32);
     }
 
@@ -192,8 +193,12 @@ pub struct LogConfig {
     /// `log_keep_bytes`.
     pub keep_bytes: u64,
     pub disk_reserve_bytes: u64,
-    /// The state and the history together, a part of `memory_max_bytes`.
-    pub changes_max_bytes: u64,
+    /// The index and the cache of values together, a part of `memory_max_bytes`.
+    pub index_and_cache_bytes: u64,
+    /// New values and changes are flushed at this size, a part of `memory_max_bytes`.
+    pub table_bytes: u64,
+    /// 0: a share of the volume.
+    pub history_max_bytes: u64,
     pub history_max_age: Duration,
 }
 
@@ -309,11 +314,13 @@ impl Default for LogConfig {
             segment_size_bytes: 32 << 20,
             cache_bytes: 16 << 20,
             snapshot_entries: 100_000,
-            snapshot_log_bytes: 256 << 20,
+            snapshot_log_bytes: 64 << 20,
             keep_bytes: 64 << 20,
             disk_reserve_bytes: 64 << 20,
-            changes_max_bytes: 1280 << 20,
-            history_max_age: Duration::from_hours(7 * 24),
+            index_and_cache_bytes: 1152 << 20,
+            table_bytes: 16 << 20,
+            history_max_bytes: 0,
+            history_max_age: Duration::from_hours(30 * 24),
         }
     }
 }
@@ -349,7 +356,7 @@ impl Default for TelemetryConfig {
     }
 }
 
-/// `memory_max_bytes` divided by the part of it that keys and values may take.
+/// `memory_max_bytes` divided by the part of it that the index may take.
 pub const MEMORY_PER_STATE_BYTE: u64 = 4;
 
 /// Minimum of `memory_max_bytes`.
@@ -365,12 +372,12 @@ pub const DEFAULT_DATA_DIR: &str = "bitacora-data";
 /// Default name of a node that is a cluster of one.
 pub const DEFAULT_NODE_NAME: &str = "node1";
 
-/// What to tell the operator if keys and values take more than their part of `memory_max_bytes`.
+/// What to tell the operator if the index takes more than its part of `memory_max_bytes`.
 pub fn describe_oversized_state(state_bytes: u64, state_max_bytes: u64) -> String {
     let [needed_mib, max_mib] = [state_bytes, state_max_bytes]
         .map(|bytes| bytes.saturating_mul(MEMORY_PER_STATE_BYTE).div_ceil(1 << 20));
     format!(
-        "the keys and values take at least {} MiB, which needs a memory limit (memory_max_bytes) \
+        "the index of keys takes at least {} MiB, which needs a memory limit (memory_max_bytes) \
          above {needed_mib} MiB, but it is {max_mib} MiB here. Such a node refuses new keys, and \
          may be killed for lack of memory. Raise the limit, or delete keys",
         state_bytes >> 20

@@ -217,7 +217,7 @@ pub const OPTIONS: &[OptionSpec] = &[
         Number(1, u64::MAX, |draft, n| draft.log.snapshot_entries = n),
         "Take a snapshot after this many entries since the last one. If a snapshot took long, the \
          next one waits for more entries."),
-    row("snapshot_log_bytes", "\"256MiB\"", "SIZE",
+    row("snapshot_log_bytes", "\"64MiB\"", "SIZE",
         Size(1, u64::MAX, |draft, n| draft.log.snapshot_log_bytes = n),
         "Also take a snapshot after this many bytes of log since the last one."),
     row("log_keep_bytes", "\"64MiB\"", "SIZE",
@@ -227,22 +227,24 @@ pub const OPTIONS: &[OptionSpec] = &[
     row("disk_reserve_bytes", "\"64MiB\"", "SIZE",
         Size(0, u64::MAX, |draft, n| draft.log.disk_reserve_bytes = n),
         "Free disk space to keep in reserve. With less free space, writes are refused with 507 \
-         until space is freed. The reserve is larger if two segments and a snapshot need \
-         more."),
+         until space is freed. The reserve is larger if two segments, a checkpoint and new \
+         tables need more."),
     row("body_max_bytes", "\"3MiB\"", "SIZE",
         Size(1, BODY_MAX_BYTES, |draft, n| draft.limits.body_max_bytes = n),
         "Maximum size of a client's request body. It is also limited to 4 % of memory_max_bytes."),
     row("memory_max_bytes", "0", "SIZE",
         Size(0, u64::MAX, |draft, n| draft.limits.memory_max_bytes = n),
-        "Memory of this node, at least 64 MiB. Keys and values may take a quarter of it, with 192 \
-         bytes more for each key and lease; then writes are refused with 507 until keys are \
-         deleted. The history uses what they leave free. Connections and requests may take a \
-         fifth. 0: the memory limit of the node's cgroup, or without one 30 % of the machine's \
-         memory."),
-    row("history_max_age", "\"7d\"", "DURATION",
+        "Memory of this node, at least 64 MiB. The index of keys may take a quarter of it; then \
+         new keys are refused with 507. Values above 256 bytes are on disk, and their cache uses \
+         what the index leaves free. Connections and requests may take a fifth. 0: the memory \
+         limit of the node's cgroup, or without one 30 % of the machine's memory."),
+    row("history_max_age", "\"30d\"", "DURATION",
         Time(1, u64::MAX, |draft, time| draft.log.history_max_age = time),
-        "Older changes are removed from the history, except for the newest 1000. If memory is \
-         short, younger ones are removed too."),
+        "Older changes are pruned from the history."),
+    row("history_max_bytes", "0", "SIZE",
+        Size(0, u64::MAX, |draft, n| draft.log.history_max_bytes = n),
+        "Disk space for the history and its old values. Beyond it, or if the disk gets full, the \
+         oldest changes are pruned. 0: a fifth of the volume, but at most 4 GiB."),
     row("http_threads", "0", "threads", Number(0, 64, |draft, n| draft.http_threads = n),
         "Number of threads that serve client connections. 0: the number of cores minus two, and \
          at most one for each 256 MiB of memory_max_bytes, because more could exceed that limit. \

@@ -4,12 +4,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bitacora_admission::ProcessMemory;
-use bitacora_config::{TimingConfig, describe_oversized_state};
+use bitacora_config::{LogConfig, TimingConfig, describe_oversized_state};
 use bitacora_os::Os;
 use bitacora_os::disk::DiskHealth;
 use bitacora_peer::Transport;
 use bitacora_peer::envelope::NodeIdentity;
-use bitacora_state::HistoryLimit;
+
 use bitacora_tasks::Tasks;
 use bitacora_telemetry::Metrics;
 use bitacora_types::{Index, LeaseId, NodeName, Term};
@@ -38,8 +38,8 @@ pub(crate) struct Context {
     pub(crate) me: NodeIdentity,
     pub(crate) name: NodeName,
     pub(crate) timing: TimingConfig,
-    pub(crate) history: HistoryLimit,
-    /// The part of `memory_max_bytes` for keys and values.
+    pub(crate) log: LogConfig,
+    /// The part of `memory_max_bytes` for the index.
     pub(crate) state_max_bytes: u64,
     pub(crate) memory: Arc<ProcessMemory>,
     pub(crate) os: Os,
@@ -67,6 +67,13 @@ impl Context {
     /// before it is loaded, because the node may not survive that.
     pub(crate) const fn oversized_bytes(&self) -> u64 {
         self.state_max_bytes.saturating_mul(2)
+    }
+
+    /// Call this before a state of this size is loaded.
+    pub(crate) fn report_if_oversized(&self, state_bytes: u64) {
+        if state_bytes > self.oversized_bytes() {
+            self.report_oversized_state(state_bytes);
+        }
     }
 
     pub(crate) fn report_oversized_state(&self, state_bytes: u64) {
@@ -112,7 +119,7 @@ pub(crate) mod tests {
             lease_source: OnceLock::new(),
             leases_inherited: watch::Sender::default(),
             has_stopped: watch::Sender::default(),
-            history: HistoryLimit::of_bytes(1 << 20),
+            log: LogConfig::default(),
             state_max_bytes: 1 << 30,
             memory: Arc::new(ProcessMemory::new(0, || None)),
             os: Os::system(),

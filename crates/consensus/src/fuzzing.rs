@@ -117,7 +117,8 @@ pub fn fuzz_state_machine(bytes: &[u8]) {
         if let Some(copy) = &mut copy {
             assert_eq!(copy.apply(at, entry), outcome, "an outcome");
         }
-        if takes_snapshot {
+        // A copy has no tables for large values.
+        if takes_snapshot && state.current().frontier().value_id == 0 {
             copy = Some(snapshot_round_trip(&state));
         }
         index = index.saturating_add(1);
@@ -134,14 +135,17 @@ pub fn fuzz_state_machine(bytes: &[u8]) {
 /// The state after it was written to a snapshot and read again.
 fn snapshot_round_trip(state: &State) -> State {
     let bytes = encoded(state, b"");
-    let read = snapshot::decode(&*bytes, u64::MAX).map_err(|error| error.to_string());
+    let read = snapshot::decode(&*bytes, snapshot::in_turn).map_err(|error| error.to_string());
     assert!(read.is_ok(), "a snapshot of this program is read: {:?}", read.err());
     read.map(|(state, _)| state).unwrap_or_default()
 }
 
 fn encoded(state: &State, extra: &[u8]) -> Vec<u8> {
-    let bytes: Vec<u8> = snapshot::encode(state.current(), extra).flatten().collect();
-    let announced = snapshot::encoded_len(state.current(), extra);
+    let bytes: Vec<u8> = snapshot::encode(state.current(), extra, snapshot::Form::Checkpoint)
+        .flatten()
+        .flatten()
+        .collect();
+    let announced = snapshot::encoded_len(state.current(), extra, snapshot::Form::Checkpoint);
     assert_eq!(bytes.len() as u64, announced, "a snapshot's announced length");
     bytes
 }
@@ -176,11 +180,8 @@ fn with_checksum_line(bytes: &[u8]) -> Vec<u8> {
 }
 
 fn check_snapshot(bytes: &[u8]) {
-    if let Ok((state, extra)) = snapshot::decode(bytes, u64::MAX) {
+    if let Ok((state, extra)) = snapshot::decode(bytes, snapshot::in_turn) {
         assert_eq!(encoded(&state, &extra), bytes, "a snapshot");
-    }
-    if let Some(state) = raft::load_as_snapshot(bytes) {
-        assert!(!encoded(&state, b"").is_empty());
     }
 }
 
@@ -215,16 +216,18 @@ fn check_generated_snapshot(bytes: &[u8]) {
             break;
         }
         let at = Position { term: Term::new(2), index: Index::new(index) };
-        state.apply(at, proposal(&mut input));
+        assert!(state.apply(at, proposal(&mut input)).is_ok(), "all values are in memory");
     }
     let last = state.current().applied().map(|at| log_id(at.term.get(), at.index.get()));
     let meta = SnapshotMeta { last_log_id: last, last_membership: StoredMembership::default() };
     let extra = encode_snapshot_meta(&meta);
     let intact = encoded(&state, &extra);
-    let read =
-        snapshot::decode(&*intact, u64::MAX).map(|(read, extra)| (encoded(&read, &extra), extra));
+    let read = snapshot::decode(&*intact, snapshot::in_turn)
+        .map(|(read, extra)| (encoded(&read, &extra), extra));
     assert!(read.is_ok_and(|(again, read)| again == intact && read == *extra), "a snapshot");
-    assert_bit_flip_refused(&intact, |flipped| snapshot::decode(flipped, u64::MAX).is_err());
+    assert_bit_flip_refused(&intact, |flipped| {
+        snapshot::decode(flipped, snapshot::in_turn).is_err()
+    });
 }
 
 fn proposal(input: &mut &[u8]) -> Option<Proposal> {

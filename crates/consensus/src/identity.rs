@@ -10,17 +10,14 @@ use bitacora_config::JoinAs;
 use bitacora_os::disk::{self, Disk, OpenMode};
 use bitacora_os::random::Random;
 use bitacora_state::command::{Format, UnsupportedFormat};
+use bitacora_storage::STATE_DIR;
 use bitacora_types::{ClusterId, Index, NodeName, NodeUrl, RaftId};
 use serde::{Deserialize, Serialize};
 
 /// The file's name inside the data directory.
 pub const FILE_NAME: &str = "identity";
-/// The directory of snapshots inside the data directory.
-pub const SNAPSHOTS_DIR: &str = "snapshots";
-/// File name suffix of a complete snapshot.
-pub const SNAPSHOT_SUFFIX: &str = ".snap";
 /// File name suffix of an incomplete file.
-pub(crate) const TEMP_SUFFIX: &str = ".tmp";
+const TEMP_SUFFIX: &str = ".tmp";
 /// Maximum size of the file: enough for 1,000 members.
 const MAX_BYTES: u64 = 1 << 20;
 
@@ -191,7 +188,7 @@ pub fn ensure_no_orphaned_files(
     data_dir: &Path,
     log_dir: &Path,
 ) -> Result<(), IdentityError> {
-    for dir in [log_dir, &data_dir.join(SNAPSHOTS_DIR)] {
+    for dir in [log_dir, &data_dir.join(STATE_DIR)] {
         let names = match disk.list(dir) {
             Ok(names) => names,
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,

@@ -4,7 +4,7 @@
 //! | `followers` | one record for each member: what it has acknowledged, its disk, its lag |
 //! | `transcript` | log lines about writes, responses, votes and lost peers |
 //! | `raft` | openraft over the log, the state and the network |
-//! | `disk_space` | what a leader may accept, given the space on all disks; purges the log |
+//! | `disk_space` | what a leader may accept, given the space on all disks; frees space |
 //! | `leadership` | when a leader transfers leadership, and when a follower campaigns |
 //! | `members` | bootstrap; how nodes join, move, vote and leave |
 //! | `archive` | backups, and a new cluster from a backup |
@@ -20,6 +20,7 @@
 //! | `lease_handover` | the remaining TTLs of leases, from one leader to the next |
 //! | `upgrade` | newer formats of entries, once all members know them |
 //! | `monitor` | metrics, log lines about the leader, and when a snapshot is due |
+//! | `repair` | scrubs the tables, and repairs them from other members |
 //! | `fuzzing` | what the fuzzer checks |
 //!
 //! # Invariants
@@ -37,6 +38,7 @@ mod lease_handover;
 pub mod members;
 mod monitor;
 pub mod raft;
+mod repair;
 pub mod spans;
 mod status;
 pub mod transcript;
@@ -55,11 +57,11 @@ use bitacora_peer::envelope::NodeIdentity;
 use bitacora_peer::{
     BoxFuture, Handler, MESSAGE_MAX_BYTES, Message, Refusal, RefusalReason, Rpc, Transport,
 };
-use bitacora_state::HistoryLimit;
+
 use bitacora_state::command::{self, Proposal};
 use bitacora_tasks::Tasks;
 use bitacora_telemetry::{Metrics, TraceContext};
-use bitacora_types::{RaftId, whole_ms};
+use bitacora_types::RaftId;
 use bytes::Bytes;
 use tokio::sync::watch;
 
@@ -134,10 +136,7 @@ impl Consensus {
             me: NodeIdentity { cluster: identity.cluster, node: identity.node },
             name: identity.name.clone(),
             timing: config.timing,
-            history: HistoryLimit {
-                max_age_ms: whole_ms(config.log.history_max_age),
-                ..HistoryLimit::of_bytes(config.log.changes_max_bytes)
-            },
+            log: config.log.clone(),
             state_max_bytes: config.limits.state_max_bytes,
             memory: parts.memory,
             os: parts.os,
@@ -162,7 +161,8 @@ impl Consensus {
         let cluster =
             Cluster::new(raft.clone(), disks.clone(), leadership.clone(), identity, advertised);
         let consensus = Self { raft, disks, leadership, cluster };
-        consensus.spawn_monitor(config.log);
+        consensus.spawn_monitor();
+        consensus.spawn_repair_task();
         consensus.disks.start_monitoring().await;
         // This must follow the last `await`. It makes the other members check this node's address,
         // and this node can respond to them only after `start` has returned.
@@ -236,6 +236,7 @@ impl Handler for Consensus {
                 Rpc::Snapshot => transfers.store(raft.handle_snapshot_chunk(from, body)).await,
                 Rpc::TransferLeader => raft.handle_transfer_leader(from, body).await,
                 Rpc::ReadIndex => raft.handle_read_index(body).await,
+                Rpc::Records => repair::handle_records(&raft, body).await,
                 Rpc::Control => Err(Refusal::new(
                     RefusalReason::Malformed,
                     "a message of this kind has no envelope",

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use bitacora_config::LogConfig;
 use bitacora_tasks::OnError;
 use bitacora_telemetry::metrics::{ElectionResult, MemberRole, RaftState};
 use bitacora_types::{Index, RaftId, Term};
@@ -22,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const STARTUP_GRACE_LEASES: u32 = 5;
 
 impl Consensus {
-    pub(super) fn spawn_monitor(&self, log: LogConfig) {
+    pub(super) fn spawn_monitor(&self) {
         let (this, context) = (self.clone(), self.raft.context());
         let stop = context.tasks.stop_token();
         let mut changes = self.raft.watch_leadership();
@@ -37,7 +36,7 @@ impl Consensus {
                 this.raft.record_acknowledged();
                 monitor.poll(&this, &status);
                 this.raft.discard_obsolete_chunks(status.applied).await;
-                if this.raft.is_snapshot_due(&log, this.disks.local_space()) {
+                if this.raft.is_snapshot_due(this.disks.local_space()) {
                     this.raft.trigger_snapshot().await;
                 }
                 // All branches are cancel-safe, and after each of them it is time for the next
@@ -79,7 +78,7 @@ impl Consensus {
         state.diverged.set_bool(self.raft.divergence().is_suspect());
         state.keys.set(view.len() as u64);
         state.key_value_bytes.set(view.key_bytes().saturating_add(view.value_bytes()));
-        state.history_size.set(view.history_bytes());
+        state.apply_blocked.set_bool(self.raft.blocked_apply().is_some());
         state.history_start.set(view.history_start_unix_ms().unwrap_or_default() / 1000);
         state.size.set(self.raft.state_bytes());
         self.update_peer_metrics(status, now, floor);

@@ -4,7 +4,8 @@ use std::io::{self, Write};
 
 use aws_lc_rs::digest;
 use bitacora_state::StateView;
-use bitacora_types::{Index, Key, KeyEntry, LeaseId};
+use bitacora_state::command::txn::KeyRange;
+use bitacora_types::{Index, IndexEntry, Key, LeaseId};
 use prost::Message;
 
 use crate::bbolt::{Layout, Record, Writer, write_header};
@@ -23,13 +24,14 @@ pub struct Export {
 }
 
 impl Export {
-    /// Takes time for each change of the newest revision.
+    /// Takes time for each change of the newest revision. Blocks.
     pub fn new(view: StateView) -> Self {
+        let view = view.blocking();
         let newest = view.revision().max(Index::new(1));
-        let (revision, deleted) = match view.all_changes(newest, 0) {
-            Ok(changes) => {
-                let deletions = changes.filter(|change| change.after.is_none());
-                (newest, deletions.map(|change| change.key.clone()).collect())
+        let (revision, deleted) = match view.changes(newest, &KeyRange::all(), 0, 0) {
+            Ok((changes, _)) => {
+                let deletions = changes.into_iter().filter(|change| change.after.is_none());
+                (newest, deletions.map(|change| change.key).collect())
             }
             Err(_) => (newest.next(), Vec::new()),
         };
@@ -43,13 +45,13 @@ impl Export {
 
     /// The memory that [`Self::write`] needs: buffers, and 16 bytes to sort each key.
     pub fn memory_bytes(&self) -> usize {
-        BUFFERS_BYTES + self.view.len() * size_of::<(&Key, &KeyEntry)>()
+        BUFFERS_BYTES + self.view.len() * size_of::<(&Key, &IndexEntry)>()
     }
 
     /// Writes the snapshot to what `open` returns for its length in bytes. Blocks.
     ///
     /// # Errors
-    /// Those of the writer.
+    /// Those of the writer, or a key or a value is damaged.
     pub fn write<W: Write>(&self, open: impl FnOnce(u64) -> W) -> io::Result<()> {
         self.write_with_page_size(PAGE_SIZE, open)
     }
@@ -59,25 +61,44 @@ impl Export {
         page_size: usize,
         open: impl FnOnce(u64) -> W,
     ) -> io::Result<()> {
+        // etcd's format has no hash of the keys as they were written.
+        self.view.check_all().map_err(io::Error::other)?;
         let mut keys = Vec::with_capacity(self.view.len());
         keys.extend(self.view.iter());
         keys.sort_unstable_by_key(|&(key, entry)| (entry.metadata().modify_index, key));
         // The header names the last page, so a first pass only counts the pages.
-        let layout = self.write_buckets(&keys, Writer::new(io::sink(), page_size))?;
+        let blank = |_: &Key, entry: &IndexEntry| Ok(vec![0; entry.value_len()]);
+        let layout = self.write_buckets(&keys, &blank, Writer::new(io::sink(), page_size))?;
         let out = open(layout.page_count * page_size as u64 + HASH_BYTES);
         let mut hashed = HashingWriter { out, hash: digest::Context::new(&digest::SHA256) };
         write_header(&mut hashed, layout)?;
-        self.write_buckets(&keys, Writer::new(&mut hashed, page_size))?;
+        let load = |key: &Key, entry: &IndexEntry| {
+            Ok(self
+                .view
+                .values()
+                .load(key, entry)
+                .map_err(io::Error::other)?
+                .value()
+                .as_bytes()
+                .to_vec())
+        };
+        self.write_buckets(&keys, &load, Writer::new(&mut hashed, page_size))?;
         hashed.out.write_all(hashed.hash.finish().as_ref())?;
         hashed.out.flush()
     }
 
     fn write_buckets(
         &self,
-        keys: &[(&Key, &KeyEntry)],
+        keys: &[(&Key, &IndexEntry)],
+        value: &impl Fn(&Key, &IndexEntry) -> io::Result<Vec<u8>>,
         mut writer: Writer<impl Write>,
     ) -> io::Result<Layout> {
-        writer.bucket(schema::KEYS, self.changes(keys))?;
+        let puts = keys
+            .iter()
+            .map(|(key, entry)| value(key, entry).map(|it| to_key_value(key, entry, it)));
+        itertools::process_results(puts, |puts| {
+            writer.bucket(schema::KEYS, self.changes(keys, puts))
+        })??;
         let leases = self.view.leases(None).map(|(id, lease)| {
             let ttl_s = i64::try_from(lease.ttl_ms.div_ceil(1000)).unwrap_or(i64::MAX);
             (id.get().to_be_bytes().into(), Lease { id: id.get(), ttl_s }.encode_to_vec())
@@ -91,16 +112,20 @@ impl Export {
     }
 
     /// The last change of each key, and the deletions of the newest revision.
-    fn changes(&self, keys: &[(&Key, &KeyEntry)]) -> impl Iterator<Item = Record> {
+    fn changes(
+        &self,
+        keys: &[(&Key, &IndexEntry)],
+        puts: impl Iterator<Item = KeyValue>,
+    ) -> impl Iterator<Item = Record> {
         let revision = self.revision.get();
         // `etcdutl snapshot status` reports the revision of the last change, so one must exist.
         // etcd marks a revision with the empty key too, which no client can see.
         let is_last =
-            |(_, entry): &(&Key, &KeyEntry)| entry.metadata().modify_index == self.revision;
+            |(_, entry): &(&Key, &IndexEntry)| entry.metadata().modify_index == self.revision;
         let marker = (self.deleted.is_empty() && !keys.last().is_some_and(is_last)).then(Vec::new);
         let deleted = self.deleted.iter().map(|key| key.as_bytes().to_vec()).chain(marker);
         let deletions = deleted.map(move |key| (revision, KeyValue { key, ..KeyValue::default() }));
-        let puts = keys.iter().map(|(key, entry)| to_key_value(key, entry));
+
         let mut last: Option<Revision> = None;
         puts.map(|put| (put.mod_revision, put)).chain(deletions).map(move |(main, change)| {
             let sub = last.filter(|last| last.main == main).map_or(0, |last| last.sub + 1);
@@ -110,14 +135,14 @@ impl Export {
     }
 }
 
-fn to_key_value(key: &Key, entry: &KeyEntry) -> KeyValue {
+fn to_key_value(key: &Key, entry: &IndexEntry, value: Vec<u8>) -> KeyValue {
     let metadata = entry.metadata();
     KeyValue {
         key: key.as_bytes().to_vec(),
         create_revision: metadata.create_index.get(),
         mod_revision: metadata.modify_index.get(),
         version: metadata.version,
-        value: entry.value().as_bytes().to_vec(),
+        value,
         lease: metadata.lease.map_or(0, LeaseId::get),
     }
 }

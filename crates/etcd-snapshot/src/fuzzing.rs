@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 use std::io::Cursor;
 
-use bitacora_state::{State, snapshot};
-use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, LeaseId, Value};
+use bitacora_state::snapshot::{self, Form};
+use bitacora_state::{DiscardValues, State};
+use bitacora_types::{Index, IndexEntry, Key, KeyMetadata, LeaseId, Value};
 
 use crate::Export;
 use crate::import::import_database;
@@ -17,11 +18,22 @@ const PAGE_SIZE: usize = 128;
 /// Reads a database without checking its hash. What is accepted must be a valid state, and survive
 /// an export.
 pub fn fuzz_database(bytes: &[u8]) {
-    let read = |bytes: &[u8]| import_database(Cursor::new(bytes), bytes.len() as u64);
+    let read = |bytes: &[u8]| {
+        import_database(Cursor::new(bytes), bytes.len() as u64, &mut DiscardValues::default())
+    };
     let Ok(imported) = read(bytes) else { return };
     let view = imported.state.view();
-    let encoded = snapshot::encode(&view, &[]).collect::<Vec<_>>().concat();
-    snapshot::decode(&encoded[..], u64::MAX).unwrap();
+    let encoded: Vec<_> =
+        snapshot::encode(&view, &[], Form::Checkpoint).flat_map(Result::unwrap).collect();
+    snapshot::decode(&encoded[..], |read, insert| {
+        read();
+        insert();
+    })
+    .unwrap();
+    if view.frontier().value_id > 0 {
+        // Its large values were discarded.
+        return;
+    }
     // The export may raise the revision to its limit.
     if let Ok(again) = read(&export(&imported.state)) {
         assert!(again.state.current().iter().eq(view.iter()));
@@ -45,7 +57,7 @@ pub(crate) fn sample(keys: u64) -> State {
             lease: number.is_multiple_of(3).then_some(lease),
         };
         let value = Value::new("v".repeat(usize::try_from(number * 29 % 150).unwrap())).unwrap();
-        (Key::new(format!("key/{number:05}")).unwrap(), KeyEntry::new(value, metadata))
+        (Key::new(format!("key/{number:05}")).unwrap(), IndexEntry::inline(value, metadata))
     };
     let leases = BTreeMap::from([(lease, 60_000)]);
     State::import(Index::new(5 + keys), (0..keys).map(entry).collect(), &leases)

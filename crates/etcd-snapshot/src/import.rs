@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io::{Read, Seek, SeekFrom};
 
 use aws_lc_rs::digest;
-use bitacora_state::State;
-use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, LeaseId, Value};
+use bitacora_state::{State, ValueSink};
+use bitacora_types::{Index, IndexEntry, Key, KeyMetadata, LeaseId, Value};
 use prost::Message;
 
 use crate::Error;
@@ -40,9 +40,9 @@ pub struct Import {
 ///
 /// # Errors
 /// [`Error`].
-pub fn import(mut file: impl Read + Seek) -> Result<Import, Error> {
+pub fn import(mut file: impl Read + Seek, values: &mut dyn ValueSink) -> Result<Import, Error> {
     let length = verify_hash(&mut file)?;
-    import_database(file, length)
+    import_database(file, length, values)
 }
 
 /// Like [`import`], but ignores the hash, as `etcdutl snapshot restore --skip-hash-check` does. So
@@ -50,9 +50,12 @@ pub fn import(mut file: impl Read + Seek) -> Result<Import, Error> {
 ///
 /// # Errors
 /// [`Error`].
-pub fn import_unverified(mut file: impl Read + Seek) -> Result<Import, Error> {
+pub fn import_unverified(
+    mut file: impl Read + Seek,
+    values: &mut dyn ValueSink,
+) -> Result<Import, Error> {
     let length = file.seek(SeekFrom::End(0))?;
-    import_database(file, length)
+    import_database(file, length, values)
 }
 
 /// Returns the length without the hash.
@@ -75,17 +78,22 @@ fn verify_hash(file: &mut (impl Read + Seek)) -> Result<u64, Error> {
     Ok(length - HASH_BYTES)
 }
 
-pub(crate) fn import_database(file: impl Read + Seek, length: u64) -> Result<Import, Error> {
-    let mut database = Database::open(file, length)?;
+pub(crate) fn import_database(
+    mut file: impl Read + Seek,
+    length: u64,
+    values: &mut dyn ValueSink,
+) -> Result<Import, Error> {
+    let mut database = Database::open(&mut file, length)?;
     if !database.has_bucket(schema::KEYS) {
         return Err(Error::Corrupt("it is a bbolt database, but not one of etcd"));
     }
-    let (mut keys, mut revision, mut puts) = (BTreeMap::new(), 1, 0_u64);
+    // The first pass finds the position of the last change of each key.
+    let (mut keys, mut revision, mut puts, mut position) = (BTreeMap::new(), 1, 0_u64, 0_u64);
     database.read_bucket(schema::KEYS, |at, change| {
         let at = Revision::decode(at).ok_or(INVALID_CHANGE)?;
         let mut change = KeyValue::decode(change).map_err(|_| INVALID_CHANGE)?;
         let key = std::mem::take(&mut change.key);
-        revision = at.main.max(revision);
+        (revision, position) = (at.main.max(revision), position + 1);
         // The empty key only marks a revision.
         if at.is_deletion || key.is_empty() {
             keys.remove(&key);
@@ -95,7 +103,7 @@ pub(crate) fn import_database(file: impl Read + Seek, length: u64) -> Result<Imp
             && change.mod_revision == at.main
             && change.create_revision <= at.main;
         puts += 1;
-        keys.insert(key, is_valid.then_some(change).ok_or(INVALID_CHANGE)?);
+        keys.insert(key, is_valid.then_some(position).ok_or(INVALID_CHANGE)?);
         Ok(())
     })?;
     let revision = read_compaction(&mut database)?.max(revision);
@@ -104,11 +112,36 @@ pub(crate) fn import_database(file: impl Read + Seek, length: u64) -> Result<Imp
     }
     let (revision, old_revisions) = (Index::new(revision), puts - keys.len() as u64);
     let leases = read_leases(&mut database)?;
-    let entries = keys.into_iter().map(|(key, change)| to_entry(&key, &change, &leases));
-    let state = State::import(revision, entries.collect::<Result<_, _>>()?, &leases);
     let (users, roles) =
         (count(&mut database, schema::USERS)?, count(&mut database, schema::ROLES)?);
+    let entries =
+        read_entries(Database::open(file, length)?, keys.into_values().collect(), &leases, values)?;
+    let state = State::import(revision, entries, &leases);
     Ok(Import { state, revision, old_revisions, users, roles })
+}
+
+/// The changes at these positions, which count from 1, in the order of their keys.
+fn read_entries(
+    mut database: Database<impl Read + Seek>,
+    mut positions: Vec<u64>,
+    leases: &BTreeMap<LeaseId, u64>,
+    values: &mut dyn ValueSink,
+) -> Result<Vec<(Key, IndexEntry)>, Error> {
+    positions.sort_unstable();
+    let (mut entries, mut position) = (Vec::with_capacity(positions.len()), 0);
+    database.read_bucket(schema::KEYS, |_, change| {
+        position += 1;
+        if positions.get(entries.len()) == Some(&position) {
+            entries.push(to_entry(
+                &KeyValue::decode(change).map_err(|_| INVALID_CHANGE)?,
+                leases,
+                values,
+            )?);
+        }
+        Ok(())
+    })?;
+    entries.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+    Ok(entries)
 }
 
 fn read_compaction(database: &mut Database<impl Read + Seek>) -> Result<u64, Error> {
@@ -146,10 +179,11 @@ fn count(database: &mut Database<impl Read + Seek>, bucket: &str) -> Result<u64,
 }
 
 fn to_entry(
-    key: &[u8],
     change: &KeyValue,
     leases: &BTreeMap<LeaseId, u64>,
-) -> Result<(Key, KeyEntry), Error> {
+    values: &mut dyn ValueSink,
+) -> Result<(Key, IndexEntry), Error> {
+    let key = &change.key;
     let unsupported = |reason| {
         let key = String::from_utf8_lossy(key).chars().take(QUOTED_KEY_CHARS).collect();
         Error::Unsupported { key, reason }
@@ -162,5 +196,8 @@ fn to_entry(
         lease: LeaseId::new(change.lease).filter(|id| leases.contains_key(id)),
     };
     let value = Value::new(&change.value).map_err(unsupported)?;
-    Ok((Key::new(key).map_err(unsupported)?, KeyEntry::new(value, metadata)))
+    Ok((
+        Key::new(key).map_err(unsupported)?,
+        values.index_entry(value, metadata).map_err(Error::Store)?,
+    ))
 }

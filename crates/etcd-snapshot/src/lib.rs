@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //! - Keys keep their values, revisions, versions and leases in both directions.
-//! - A damaged file is an error. Reading takes time and memory in proportion to its length.
+//! - A damaged file is an error. Reading takes memory for the keys, but not for large values.
 //! - etcd continues at the revision of the state or above, and refuses a watch that would miss
 //!   an event.
 
@@ -32,6 +32,9 @@ pub enum Error {
     /// The file cannot be read.
     #[error(transparent)]
     Read(#[from] io::Error),
+    /// A value cannot be written.
+    #[error(transparent)]
+    Store(io::Error),
     /// The file is damaged.
     #[error("the etcd snapshot is corrupt: {0}")]
     Corrupt(&'static str),

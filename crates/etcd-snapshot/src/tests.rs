@@ -2,14 +2,18 @@
 
 use std::io::Cursor;
 
-use bitacora_state::State;
 use bitacora_state::command::{Command, Precondition, Proposal};
+use bitacora_state::{DiscardValues, State};
 use bitacora_types::{Position, Term};
 
 use crate::bbolt::Database;
 use crate::fuzzing::{fuzz_database, sample, seed};
 use crate::schema::{KEYS, Revision};
-use crate::{Error, Export, has_signature, import};
+use crate::{Error, Export, Import, has_signature};
+
+fn import(file: Cursor<impl AsRef<[u8]>>) -> Result<Import, Error> {
+    crate::import(file, &mut DiscardValues::default())
+}
 
 fn export(state: &State) -> Vec<u8> {
     let (mut bytes, mut announced) = (Vec::new(), 0);
@@ -44,7 +48,7 @@ fn the_deletions_of_the_newest_revision_are_kept() {
     let command = Command::Delete { key, precondition: Precondition::None };
     let origin = "node1".parse().unwrap();
     let at = Position { term: Term::new(1), index: state.current().next_index() };
-    state.apply(at, Some(Proposal { wall_unix_ms: 0, origin, principal: None, command }));
+    state.apply(at, Some(Proposal { wall_unix_ms: 0, origin, principal: None, command })).unwrap();
     let bytes = export(&state);
     let mut last = None;
     let mut database = Database::open(Cursor::new(&bytes), bytes.len() as u64).unwrap();

@@ -160,7 +160,7 @@ pub fn write_temp_file(
     disk: &dyn Disk,
     path: &Path,
     length: u64,
-    chunks: impl Iterator<Item = Bytes>,
+    chunks: impl Iterator<Item = io::Result<Bytes>>,
 ) -> io::Result<Arc<dyn DiskFile>> {
     remove_if_exists(disk, path)?;
     check_free_space(disk, path.parent().unwrap_or(path), length)?;
@@ -168,7 +168,7 @@ pub fn write_temp_file(
     let write = || {
         let end = chunks
             .into_iter()
-            .try_fold(0, |end, chunk| write_with_periodic_sync(&*file, &chunk, end))?;
+            .try_fold(0, |end, chunk| write_with_periodic_sync(&*file, &chunk?, end))?;
         debug_assert_eq!(end, length);
         file.sync_data()
     };
@@ -517,5 +517,24 @@ mod tests {
         assert_eq!(refused.kind(), io::ErrorKind::WouldBlock);
         drop(guard);
         assert!(SystemDisk.lock(&path).is_ok());
+    }
+
+    #[test]
+    fn a_long_file_is_synced_while_it_is_written() {
+        let disk = crate::fake::MemDisk::new();
+        let path = Path::new("long");
+        let file = disk.open(path, OpenMode::CreateNew).unwrap();
+        disk.sync_dir(Path::new("")).unwrap();
+        let mut end = 0;
+        for length in (0..20).map(|chunk| [100, 300, 2_000][chunk % 3] << 10) {
+            end = write_with_periodic_sync(&*file, &vec![7; length], end).unwrap();
+            let kept = disk
+                .after_crash(crate::fake::TearPolicy::Nothing, 1)
+                .file_content(path)
+                .unwrap()
+                .len() as u64;
+            assert!(end - kept <= SYNC_INTERVAL_BYTES, "{kept} of {end} bytes are on disk");
+        }
+        assert_eq!(disk.file_content(path).unwrap(), vec![7; usize::try_from(end).unwrap()]);
     }
 }

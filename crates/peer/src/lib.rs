@@ -58,13 +58,15 @@ pub enum Rpc {
     TransferLeader,
     /// A follower or a learner asks the leader for a read index.
     ReadIndex,
+    /// A node asks for values or changes that are damaged on its disk.
+    Records,
     /// A control request (bootstrap, membership, disk space): the only message without an envelope.
     Control,
 }
 
 impl Rpc {
     /// Every kind.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Append,
         Self::Heartbeat,
         Self::Vote,
@@ -72,6 +74,7 @@ impl Rpc {
         Self::Snapshot,
         Self::TransferLeader,
         Self::ReadIndex,
+        Self::Records,
         Self::Control,
     ];
 
@@ -85,6 +88,7 @@ impl Rpc {
             Self::Snapshot => "/snapshot",
             Self::TransferLeader => "/transfer-leader",
             Self::ReadIndex => "/read-index",
+            Self::Records => "/records",
             Self::Control => "/control",
         }
     }
@@ -99,7 +103,7 @@ impl Rpc {
             | Self::TransferLeader
             | Self::ReadIndex
             | Self::Control => TrafficClass::Control,
-            Self::Snapshot => TrafficClass::Snapshot,
+            Self::Snapshot | Self::Records => TrafficClass::Snapshot,
         }
     }
 }

@@ -1,15 +1,35 @@
 //! Estimates how much work and space a command takes when it is applied.
 
-use bitacora_types::{Key, KeyEntry, Value};
+use bitacora_types::{IndexEntry, Key, Value};
 
-use super::kv::StateView;
-use crate::command::txn::{KeyRange, Txn, TxnOp};
+use super::kv::{StateView, inline_len};
+use crate::command::txn::{Condition, KeyRange, Operand, Relation, Txn, TxnOp};
 use crate::command::{Command, Expiry};
+use crate::entry_codec::REFERENCE_BYTES;
+use crate::values::INLINE_VALUE_MAX_BYTES;
 
 /// Reading or writing this many bytes costs as much as changing one key.
 pub const BYTES_PER_COST_UNIT: u64 = 4 << 10;
 /// The minimum cost of a range. Entries that are not applied yet may add keys to it.
 const RANGE_COST_MIN: u64 = 16;
+
+/// Comparing a large value costs this much, and one more for each KiB, because it may be on disk.
+const LARGE_COMPARISON_COST: u64 = 64;
+
+impl Condition {
+    /// Whether it depends on the bytes of this value. Values of different lengths are not equal.
+    pub(crate) fn needs_value(&self, entry: &IndexEntry) -> bool {
+        let Operand::Value(wanted) = &self.operand else { return false };
+        matches!(self.relation, Relation::Less | Relation::Greater)
+            || wanted.as_bytes().len() == entry.value_len()
+    }
+
+    /// The cost of checking one key.
+    pub(crate) fn cost(&self, entry: &IndexEntry) -> u64 {
+        let large = entry.reference().filter(|_| self.needs_value(entry));
+        large.map_or(1, |value| LARGE_COMPARISON_COST + u64::from(value.value_len >> 10))
+    }
+}
 
 impl StateView {
     /// The keys that a command reads or changes in this state, plus its bytes in units of
@@ -24,11 +44,13 @@ impl StateView {
         estimate.units.clamp(1, max.max(1))
     }
 
-    /// Whether a command would add nothing to this state: each value that it sets replaces one that
-    /// is at least as long.
+    /// Whether a command would add nothing to the index: each value that it sets replaces one that
+    /// takes at least as much memory.
     pub fn only_overwrites(&self, command: &Command) -> bool {
         let grows = |key: &Key, value: &Value| {
-            self.get(key).is_none_or(|old| value_len(old) < value.stored_bytes().len())
+            let is_large = value.as_bytes().len() > INLINE_VALUE_MAX_BYTES;
+            let bytes = if is_large { REFERENCE_BYTES } else { value.stored_bytes().len() };
+            self.get(key).is_none_or(|old| inline_len(old) < bytes as u64)
         };
         match command.without_write_id() {
             Command::Put { key, value, expiry: Expiry::Never | Expiry::WithLease(_), .. } => {
@@ -54,7 +76,7 @@ struct Estimate<'a> {
 impl Estimate<'_> {
     fn add_txn(&mut self, txn: &Txn) {
         for condition in &txn.conditions {
-            self.add_range(&condition.keys, usize::MAX, |_| condition.operand.value_len());
+            self.add_range(&condition.keys, usize::MAX, |entry| condition.cost(entry));
         }
         for op in txn.then.iter().chain(&txn.otherwise) {
             match op {
@@ -62,8 +84,10 @@ impl Estimate<'_> {
                     self.add_key(value.stored_bytes().len());
                 }
                 TxnOp::Get { key } | TxnOp::Update { key, value: None, .. } => self.add_read(key),
-                TxnOp::Delete { keys } => self.add_range(keys, usize::MAX, |_| 0),
-                TxnOp::List { keys, limit } => self.add_range(keys, *limit as usize, value_len),
+                TxnOp::Delete { keys } => self.add_range(keys, usize::MAX, |_| 1),
+                TxnOp::List { keys, limit } => {
+                    self.add_range(keys, *limit as usize, |entry| key_cost(entry.stored_len()));
+                }
                 TxnOp::Revoke { lease, .. } => {
                     self.add(self.state.lease(*lease).map_or(1, |it| u64::from(it.key_count) + 1));
                 }
@@ -79,22 +103,22 @@ impl Estimate<'_> {
         }
     }
 
-    fn add_range(&mut self, keys: &KeyRange, limit: usize, bytes: impl Fn(&KeyEntry) -> usize) {
+    fn add_range(&mut self, keys: &KeyRange, limit: usize, cost: impl Fn(&IndexEntry) -> u64) {
         self.add(if keys.single_key().is_some() { 1 } else { RANGE_COST_MIN });
         for (_, entry) in self.state.range(keys).take(limit) {
             if self.units >= self.max {
                 return;
             }
-            self.add_key(bytes(entry));
+            self.add(cost(entry));
         }
     }
 
     fn add_read(&mut self, key: &Key) {
-        self.add_key(self.state.get(key).map_or(0, value_len));
+        self.add_key(self.state.get(key).map_or(0, IndexEntry::stored_len));
     }
 
     fn add_key(&mut self, bytes: usize) {
-        self.add(1 + bytes as u64 / BYTES_PER_COST_UNIT);
+        self.add(key_cost(bytes));
     }
 
     fn add(&mut self, units: u64) {
@@ -102,6 +126,6 @@ impl Estimate<'_> {
     }
 }
 
-fn value_len(entry: &KeyEntry) -> usize {
-    entry.value().stored_bytes().len()
+const fn key_cost(bytes: usize) -> u64 {
+    1 + bytes as u64 / BYTES_PER_COST_UNIT
 }

@@ -1,22 +1,31 @@
 //! Checks the state in memory against the digests that were computed when it was written.
 
-use bitacora_types::{Key, KeyEntry};
+use bitacora_types::{IndexEntry, Key};
 
+use crate::changes::KeyChange;
 use crate::dedup::record_digest;
 use crate::kv::{KEY_OVERHEAD_BYTES, StateView, entry_digest};
 use crate::leases::lease_digest;
 use crate::tokens::token_digest;
 
 /// Something has changed in memory without a log entry.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the state in memory is corrupt")]
 pub struct Corruption {
     /// The key whose entry does not match its digest, if it is known.
     pub key: Option<Key>,
 }
 
-fn checked_digest(key: &Key, entry: &KeyEntry) -> Result<u128, Corruption> {
+fn checked_digest(key: &Key, entry: &IndexEntry) -> Result<u128, Corruption> {
     let digest = entry_digest(key, entry);
     if digest == entry.digest() { Ok(digest) } else { Err(Corruption { key: Some(key.clone()) }) }
+}
+
+impl KeyChange {
+    /// Checks both entries.
+    pub fn check(&self) -> Result<(), Corruption> {
+        self.entries().try_for_each(|entry| checked_digest(&self.key, entry).map(drop))
+    }
 }
 
 impl StateView {
@@ -33,16 +42,20 @@ impl StateView {
                 return Ok(Some(key.clone()));
             }
             checked_digest(key, entry)?;
-            bytes += KEY_OVERHEAD_BYTES + entry.value().stored_bytes().len() as u64;
+            bytes += KEY_OVERHEAD_BYTES + entry.memory_len() as u64;
+            if let Some(value) = entry.reference().and_then(|it| self.values.unflushed(it.id)) {
+                value
+                    .is_intact()
+                    .then_some(())
+                    .ok_or_else(|| Corruption { key: Some(key.clone()) })?;
+                bytes += value.estimated_bytes();
+            }
         }
         Ok(None)
     }
 
-    /// Checks all that the hash covers, and the old values in the history. O(size of the state).
+    /// Checks all that the hash covers. O(size of the index).
     pub fn check_all(&self) -> Result<(), Corruption> {
-        for change in self.changes.iter() {
-            change.before.as_ref().map(|entry| checked_digest(&change.key, entry)).transpose()?;
-        }
         let writes = self.writes.iter().map(|(owner, id, write)| record_digest(owner, id, write));
         let leases = self.leases(None).map(|(id, lease)| lease_digest(id, lease));
         let tokens = self.tokens().map(|(id, it)| token_digest(it.created, &it.encoded(id)));
@@ -69,7 +82,7 @@ mod tests {
         let index = Index::next(state.current().next_index());
         let origin = "node1".parse().unwrap();
         let proposal = Proposal { wall_unix_ms: 0, origin, principal: None, command };
-        state.apply(Position { term: Term::new(1), index }, Some(proposal));
+        state.apply(Position { term: Term::new(1), index }, Some(proposal)).unwrap();
     }
 
     #[test]
@@ -84,6 +97,6 @@ mod tests {
         assert_eq!(state.current().check_values(Some(&b), 1), Err(found.clone()));
         put(&mut state, &b);
         assert_eq!(state.current().check_values(None, u64::MAX), Ok(None));
-        assert_eq!(state.current().check_all(), Err(found));
+        assert_eq!(state.current().change(2).unwrap().check(), Err(found));
     }
 }

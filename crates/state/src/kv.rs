@@ -7,7 +7,7 @@
 use std::fmt;
 use std::ops::Bound;
 
-use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, LeaseId, Position, Value};
+use bitacora_types::{Content, Index, IndexEntry, Key, KeyMetadata, LeaseId, Position, Value};
 use bytes::BufMut;
 use imbl::OrdMap;
 use itertools::Either;
@@ -19,6 +19,9 @@ use super::leases::Leases;
 use super::tokens::Tokens;
 use crate::command::Format;
 use crate::command::txn::{KeyRange, KeySnapshot};
+use crate::entry_codec::REFERENCE_BYTES;
+use crate::tables::Frontier;
+use crate::values::Values;
 
 /// Memory of a key, besides its bytes and its value: 32 bytes in tree nodes that are about 60 %
 /// full, 64 before the value in its buffer, and what the allocator adds to buffers of usual
@@ -28,11 +31,15 @@ pub(super) const KEY_OVERHEAD_BYTES: u64 = 192;
 const SHORT_BYTES: usize = 512;
 
 /// The part of the state hash that belongs to an entry: 128 bits over the lengths, the numbers, the
-/// key and the value.
-pub(super) fn entry_digest(key: &Key, entry: &KeyEntry) -> u128 {
-    let value_len = entry.value().as_bytes().len() as u64;
-    let content_type_len = entry.value().content_type().len() as u64;
-    let (key, value) = (key.as_bytes(), entry.value().stored_bytes());
+/// key, and the value or its hash.
+pub(super) fn entry_digest(key: &Key, entry: &IndexEntry) -> u128 {
+    let value_len = entry.value_len() as u64;
+    let content_type_len = entry.stored_len() as u64 - value_len;
+    let value: &[u8] = match entry.content() {
+        Content::Inline(entry) => entry.value().stored_bytes(),
+        Content::Reference(value) => &value.hash.to_le_bytes(),
+    };
+    let key = key.as_bytes();
     let KeyMetadata { create_index, modify_index, version, lease } = entry.metadata();
     let (create, modify) = (create_index.get(), modify_index.get());
     let lease = lease.map_or(0, LeaseId::get);
@@ -94,12 +101,15 @@ impl fmt::Debug for StateHash {
 /// The state at one position of the log. It never changes (S7).
 #[derive(Debug, Clone, Default)]
 pub struct StateView {
-    pub(super) map: OrdMap<Key, KeyEntry>,
-    applied: Option<Position>,
+    pub(super) map: OrdMap<Key, IndexEntry>,
+    pub(super) applied: Option<Position>,
     /// See [`StateView::format`].
     format: Format,
     key_bytes: u64,
     value_bytes: u64,
+    /// The small values, and the references to the others.
+    pub(super) inline_bytes: u64,
+    pub(super) values: Values,
     /// Wrapping sum of the digests of all entries. It does not depend on their order, and a digest
     /// can be subtracted again.
     digest_sum: u128,
@@ -112,13 +122,45 @@ pub struct StateView {
 }
 
 impl StateView {
-    /// The value and the metadata of a key.
-    pub fn get(&self, key: &Key) -> Option<&KeyEntry> {
+    /// The same view, for a thread that may wait for the disk. Any other view fails with
+    /// [`crate::ReadError::NotCached`] instead.
+    #[must_use]
+    pub fn blocking(mut self) -> Self {
+        self.values.may_block = true;
+        self
+    }
+
+    /// Loads the values of index entries.
+    pub fn values(&self) -> &Values {
+        &self.values
+    }
+
+    /// Where its large values and its changes end.
+    pub fn frontier(&self) -> Frontier {
+        Frontier {
+            sequence: self.changes.end(),
+            value_id: self.values.next_id(),
+            index: self.changes.end_index(),
+        }
+    }
+
+    /// The memory of the values and changes that are not in tables yet. They take less on disk.
+    pub fn unflushed_bytes(&self) -> u64 {
+        self.values.unflushed_bytes + self.changes.unflushed_bytes
+    }
+
+    /// The memory of the recorded writes with an id.
+    pub fn dedup_bytes(&self) -> u64 {
+        self.writes.estimated_bytes()
+    }
+
+    /// The index entry of a key.
+    pub fn get(&self, key: &Key) -> Option<&IndexEntry> {
         self.map.get(key)
     }
 
     /// The keys of a range, in order. They are looked up while the iterator runs.
-    pub fn range(&self, keys: &KeyRange) -> impl Iterator<Item = (&Key, &KeyEntry)> {
+    pub fn range(&self, keys: &KeyRange) -> impl Iterator<Item = (&Key, &IndexEntry)> {
         // A range searches the tree twice, and allocates.
         match keys.single_key() {
             Some(key) => Either::Left(self.map.get_key_value(key).into_iter()),
@@ -128,15 +170,15 @@ impl StateView {
 
     /// The keys of a range as they are now. O(1).
     pub(super) fn snapshot(&self, keys: KeyRange) -> KeySnapshot {
-        KeySnapshot { map: self.map.clone(), keys }
+        KeySnapshot { map: self.map.clone(), keys, values: self.values.clone() }
     }
 
     /// All keys in order.
-    pub fn iter(&self) -> impl Iterator<Item = (&Key, &KeyEntry)> + Send {
+    pub fn iter(&self) -> impl Iterator<Item = (&Key, &IndexEntry)> + Send {
         self.map.iter()
     }
 
-    pub(super) fn iter_from(&self, first: &[u8]) -> impl Iterator<Item = (&Key, &KeyEntry)> {
+    pub(super) fn iter_from(&self, first: &[u8]) -> impl Iterator<Item = (&Key, &IndexEntry)> {
         self.map.range::<_, [u8]>((Bound::Included(first), Bound::Unbounded))
     }
 
@@ -160,12 +202,12 @@ impl StateView {
         self.value_bytes
     }
 
-    /// The memory that all keys, leases and tokens take, roughly.
+    /// The memory that the index, the leases and the tokens take, roughly.
     pub fn estimated_bytes(&self) -> u64 {
         let count = self.map.len().saturating_add(self.leases_len()) as u64;
         let fixed =
             count.saturating_mul(KEY_OVERHEAD_BYTES).saturating_add(self.tokens.total_bytes());
-        fixed.saturating_add(self.key_bytes).saturating_add(self.value_bytes)
+        fixed.saturating_add(self.key_bytes).saturating_add(self.inline_bytes)
     }
 
     /// The position of the last applied entry; `None` before the first one.
@@ -180,11 +222,10 @@ impl StateView {
 
     /// The revision: the index of the last entry that changed a key; 0 before the first one.
     pub fn revision(&self) -> Index {
-        self.changes.last_index()
+        self.changes.end_index().previous().unwrap_or_default()
     }
 
-    /// The index before which a client has compacted the history, or 0. The next log entries remove
-    /// the changes.
+    /// The index before which a client has compacted the history, or 0.
     pub fn compacted_index(&self) -> Index {
         self.compacted_index
     }
@@ -193,13 +234,15 @@ impl StateView {
     pub fn hash(&self) -> StateHash {
         let applied = self.applied.map(|at| (at.term.get(), at.index.get()));
         let (term, index) = applied.unwrap_or_default();
-        let mut header = [0; 26];
+        let mut header = [0; 42];
         let mut out = header.as_mut_slice();
         out.put_u8(applied.is_some().into());
         out.put_u64_le(term);
         out.put_u64_le(index);
         out.put_u8(self.format.get());
         out.put_u64_le(self.compacted_index.get());
+        out.put_u64_le(self.changes.end());
+        out.put_u64_le(self.values.next_id());
         StateHash(self.total_digest().wrapping_add(xxh3_128(&header)))
     }
 
@@ -228,7 +271,7 @@ impl StateView {
         let at = source.index;
         let Some(slot) = self.map.get_mut(key) else {
             let metadata = KeyMetadata { create_index: at, modify_index: at, version: 1, lease };
-            let entry = with_digest(key, KeyEntry::new(value, metadata));
+            let entry = with_digest(key, self.values.insert(value, metadata));
             self.insert_new(key.clone(), entry.clone());
             self.record_change(source, key, None, Some(entry));
             return None;
@@ -236,15 +279,34 @@ impl StateView {
         let old = slot.metadata();
         let version = old.version.saturating_add(u64::from(old.modify_index != at));
         let metadata = KeyMetadata { modify_index: at, version, lease, ..old };
-        let entry = with_digest(key, KeyEntry::new(value, metadata));
+        let entry = with_digest(key, self.values.insert(value, metadata));
         let before = std::mem::replace(slot, entry.clone());
-        self.value_bytes = self.value_bytes.saturating_sub(value_len(&before));
-        self.value_bytes = self.value_bytes.saturating_add(value_len(&entry));
-        self.digest_sum =
-            self.digest_sum.wrapping_sub(before.digest()).wrapping_add(entry.digest());
+        self.subtract_totals(&before);
+        self.add_totals(&entry);
         self.record_change(source, key, Some(before), Some(entry));
         self.leases.move_key(key, old.lease, lease);
         Some(old.modify_index)
+    }
+
+    fn add_totals(&mut self, entry: &IndexEntry) {
+        self.value_bytes = self.value_bytes.saturating_add(entry.stored_len() as u64);
+        self.inline_bytes = self.inline_bytes.saturating_add(inline_len(entry));
+        self.digest_sum = self.digest_sum.wrapping_add(entry.digest());
+    }
+
+    fn subtract_totals(&mut self, entry: &IndexEntry) {
+        self.value_bytes = self.value_bytes.saturating_sub(entry.stored_len() as u64);
+        self.inline_bytes = self.inline_bytes.saturating_sub(inline_len(entry));
+        self.digest_sum = self.digest_sum.wrapping_sub(entry.digest());
+    }
+
+    /// Empties the value of a key, and keeps its metadata. This is not a change in the history.
+    pub(super) fn clear_value(&mut self, key: &Key) {
+        let Some(slot) = self.map.get_mut(key) else { return };
+        let empty = with_digest(key, IndexEntry::inline(Value::default(), slot.metadata()));
+        let before = std::mem::replace(slot, empty.clone());
+        self.subtract_totals(&before);
+        self.add_totals(&empty);
     }
 
     /// Call this while the key still has its old lease.
@@ -252,8 +314,8 @@ impl StateView {
         &mut self,
         source: ChangeSource,
         key: &Key,
-        before: Option<KeyEntry>,
-        after: Option<KeyEntry>,
+        before: Option<IndexEntry>,
+        after: Option<IndexEntry>,
     ) {
         let ChangeSource { index, wall_unix_ms, .. } = source;
         let lease = before.as_ref().and_then(|entry| self.lease(entry.metadata().lease?));
@@ -262,10 +324,9 @@ impl StateView {
     }
 
     /// Adds a key that does not exist yet. `entry` has its digest. Also used to load a snapshot.
-    pub(super) fn insert_new(&mut self, key: Key, entry: KeyEntry) {
+    pub(super) fn insert_new(&mut self, key: Key, entry: IndexEntry) {
         self.key_bytes = self.key_bytes.saturating_add(key.as_bytes().len() as u64);
-        self.value_bytes = self.value_bytes.saturating_add(value_len(&entry));
-        self.digest_sum = self.digest_sum.wrapping_add(entry.digest());
+        self.add_totals(&entry);
         self.leases.move_key(&key, None, entry.metadata().lease);
         let replaced = self.map.insert(key, entry);
         debug_assert!(replaced.is_none(), "S4: the key already exists");
@@ -275,8 +336,7 @@ impl StateView {
     pub(super) fn remove(&mut self, source: ChangeSource, key: &Key) -> Option<Index> {
         let entry = self.map.remove(key)?;
         self.key_bytes = self.key_bytes.saturating_sub(key.as_bytes().len() as u64);
-        self.value_bytes = self.value_bytes.saturating_sub(value_len(&entry));
-        self.digest_sum = self.digest_sum.wrapping_sub(entry.digest());
+        self.subtract_totals(&entry);
         let old = entry.metadata();
         self.record_change(source, key, Some(entry), None);
         self.leases.move_key(key, old.lease, None);
@@ -285,13 +345,14 @@ impl StateView {
 }
 
 /// Adds the digest to a new entry.
-pub(super) fn with_digest(key: &Key, mut entry: KeyEntry) -> KeyEntry {
+pub(super) fn with_digest(key: &Key, mut entry: IndexEntry) -> IndexEntry {
     entry.set_digest(entry_digest(key, &entry));
     entry
 }
 
-fn value_len(entry: &KeyEntry) -> u64 {
-    entry.value().stored_bytes().len() as u64
+/// The bytes of its value, or of the reference to it, in the index.
+pub(super) fn inline_len(entry: &IndexEntry) -> u64 {
+    entry.reference().map_or(entry.memory_len(), |_| REFERENCE_BYTES) as u64
 }
 
 impl PartialEq for StateView {

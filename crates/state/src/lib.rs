@@ -2,17 +2,17 @@
 //! are the same on every node.
 //!
 //! `consensus` applies entries and builds snapshots; `store` reads through [`StateView`]. The
-//! effect of an entry depends only on the entries before it. There is no clock, I/O or randomness
-//! here.
+//! effect of an entry depends only on the entries before it. There is no clock or randomness here,
+//! and files are read only through [`Tables`].
 //!
 //! # Invariants
 //! - S1 Entries are applied one by one in the order of their indexes. Applying an entry
 //!   again changes nothing; a debug build panics. `consensus` checks that no entry is
 //!   skipped, because only it knows where the log begins.
 //! - S2 [`State::apply`] returns an outcome for every command, even if a precondition fails. Every
-//!   new entry advances `applied`.
-//! - S3 The same history gives the same state: equal outcomes and equal [`StateHash`]. Snapshots
-//!   have equal bytes if they also have the same recent changes.
+//!   new entry advances `applied`. Only if a value cannot be read, it fails and changes nothing.
+//! - S3 The same history gives the same state: equal outcomes, [`StateHash`] and snapshots,
+//!   whatever is flushed or cached.
 //! - S4 The hash is updated with each change and equals a hash computed from all entries.
 //! - Every key has `create_index <= modify_index <= applied` and `version >= 1`.
 //! - S7 A view never changes: it is the state at its `applied` position.
@@ -21,35 +21,49 @@ mod changes;
 pub mod command;
 mod cost;
 mod dedup;
+mod entry_codec;
 mod history;
 mod integrity;
 mod kv;
 mod leases;
 mod owner;
+mod preload;
 pub mod snapshot;
+mod stored_history;
+mod tables;
 mod tokens;
 mod txn;
+mod values;
 mod view;
 
-pub use self::changes::{HistoryLimit, KeyChange};
+pub use self::changes::{KeyChange, Sequence};
 pub use self::cost::BYTES_PER_COST_UNIT;
 pub use self::dedup::{DEDUP_WRITES_MAX, WriteRecord};
-pub use self::history::HistoryCompacted;
+pub use self::history::{PinMark, RangeItem, borrowed};
 pub use self::integrity::Corruption;
 pub use self::kv::{StateHash, StateView};
 pub use self::leases::Lease;
 pub use self::owner::Owner;
+pub use self::tables::{Frontier, HistorySpan, ReadError, Records, Tables};
 pub use self::tokens::{TOKENS_MAX, Token};
+pub use self::txn::TxnAbort;
+pub use self::values::{
+    DiscardValues, INLINE_VALUE_MAX_BYTES, LargeValue, Load, ValueSink, Values,
+};
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use bitacora_types::{Index, Key, KeyEntry, LeaseId, Position, Term, Value};
+use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, Value};
 
 use self::changes::ChangeHistory;
 use self::changes::ChangeSource;
 use self::tokens::Tokens;
 use crate::command::txn::{Txn, TxnKind, TxnOp};
 use crate::command::{Command, Expiry, Outcome, Precondition, Proposal, command_hash};
+
+/// Evicting this many changes takes a few milliseconds.
+const EVICTION_STEP_MAX: usize = 8192;
 
 /// The state after all entries up to `applied`.
 #[derive(Debug, Clone, Default)]
@@ -64,15 +78,17 @@ impl State {
     }
 
     /// The state of another store at `revision`, without a history. `entries` must be in ascending
-    /// order, not newer than `revision`, and have only leases from `ttls_ms`.
+    /// order, not newer than `revision`, and have only leases from `ttls_ms`. They come from a
+    /// [`ValueSink`].
     pub fn import(
         revision: Index,
-        entries: Vec<(Key, KeyEntry)>,
+        entries: Vec<(Key, IndexEntry)>,
         ttls_ms: &BTreeMap<LeaseId, u64>,
     ) -> Self {
         let mut state = Self::new();
-        state.start_new_cluster(Position { term: Term::new(1), index: revision });
+
         snapshot::insert_ascending(&mut state.current, entries.into_iter());
+        state.start_new_cluster(Position { term: Term::new(1), index: revision });
         // The index of a grant is unknown. A lock ignores keys that are older than their lease.
         let source =
             ChangeSource { index: Index::default(), wall_unix_ms: 0, owner: Owner::default() };
@@ -84,37 +100,49 @@ impl State {
 
     /// Applies one committed entry. `entry` is `None` if the entry has no command. See S1 and S2.
     /// The state keeps the buffers of the values.
-    pub fn apply(&mut self, at: Position, entry: Option<Proposal>) -> Outcome {
+    pub fn apply(&mut self, at: Position, entry: Option<Proposal>) -> Result<Outcome, ReadError> {
         let is_new = self.current.applied().is_none_or(|applied| applied.index < at.index);
         debug_assert!(is_new, "S1: the entry at {at:?} was already applied");
         if !is_new {
-            return Outcome::Noop;
+            return Ok(Outcome::Noop);
         }
-        self.current.advance_applied(at);
-        let Some(proposal) = entry else { return Outcome::Noop };
+        let before = self.current.applied.replace(at);
+        let Some(proposal) = entry else { return Ok(Outcome::Noop) };
         let Proposal { wall_unix_ms, principal, command, .. } = proposal;
         let owner = Owner::from(principal.as_ref());
         if let Some(denied) =
             principal.and_then(|principal| self.current.denial_reason(principal.token, &command))
         {
-            return Outcome::Denied(denied);
+            return Ok(Outcome::Denied(denied));
         }
         let source = ChangeSource { index: at.index, wall_unix_ms, owner };
-        let outcome = self.execute(source, command);
-        let state = &mut self.current;
-        state.changes.finish_entry();
-        let max_bytes = state.history_max_bytes(state.changes.limit);
-        state.changes.trim(max_bytes, state.compacted_index, Some((at.index, wall_unix_ms)));
+        let outcome =
+            self.execute(source, command).inspect_err(|_| self.current.applied = before)?;
+        self.current.changes.finish_entry();
+        Ok(outcome)
+    }
+
+    /// Like [`Self::apply`], for a thread that may wait for the disk.
+    pub fn apply_blocking(
+        &mut self,
+        at: Position,
+        entry: Option<Proposal>,
+    ) -> Result<Outcome, ReadError> {
+        self.current.values.may_block = true;
+        let outcome = self.apply(at, entry);
+        self.current.values.may_block = false;
         outcome
     }
 
     /// Makes this the first state of a new cluster, which continues after `at`. All earlier
-    /// revisions are compacted.
+    /// revisions are compacted. Its large values must come from a [`ValueSink`].
     pub fn start_new_cluster(&mut self, at: Position) {
         let state = &mut self.current;
         state.advance_applied(at);
         state.compacted_index = at.index;
-        state.changes = ChangeHistory::from(at.index.next());
+        state.changes =
+            ChangeHistory::from(Frontier { index: at.index.next(), ..Frontier::default() });
+        state.values.first_id = state.iter().filter_map(|(_, it)| it.reference()).count() as u64;
     }
 
     /// Removes all tokens, before this becomes the state of a new cluster.
@@ -127,14 +155,33 @@ impl State {
     pub fn corrupt_value(&mut self, key: &Key, value: Value) {
         if let Some(entry) = self.current.map.get_mut(key) {
             let digest = entry.digest();
-            *entry = KeyEntry::new(value, entry.metadata());
+            *entry = IndexEntry::inline(value, entry.metadata());
             entry.set_digest(digest);
         }
     }
 
-    /// Limits the history. There is no limit before the first call.
-    pub fn set_history_limit(&mut self, limit: HistoryLimit) {
-        self.current.set_history_limit(limit);
+    /// Reads from these tables from now on, and frees what they have, except for `recent_max_bytes`
+    /// of changes. Ignores the tables of a later state. Call it regularly: it frees changes in steps.
+    pub fn attach(&mut self, tables: Arc<dyn Tables>, recent_max_bytes: u64) {
+        let (state, end) = (&mut self.current, tables.frontier());
+        if end > state.frontier() {
+            return;
+        }
+        state.values.attach(tables);
+        state.changes.set_flushed(end.sequence);
+        state.changes.max_bytes = recent_max_bytes;
+        state.changes.evict(EVICTION_STEP_MAX);
+    }
+
+    /// Empties a damaged value. Only for a backup of what is left, because no replica does this.
+    pub fn clear_damaged_value(&mut self, key: &Key) {
+        self.current.clear_value(key);
+    }
+
+    /// Removes a key whose value is damaged, for such a backup.
+    pub fn remove_damaged_key(&mut self, key: &Key) {
+        let index = self.current.revision();
+        self.current.remove(ChangeSource { index, wall_unix_ms: 0, owner: Owner::default() }, key);
     }
 
     /// Returns a view that later entries do not change (S7). O(1).
@@ -147,8 +194,8 @@ impl State {
         &self.current
     }
 
-    fn execute(&mut self, source: ChangeSource, command: Command) -> Outcome {
-        match command {
+    fn execute(&mut self, source: ChangeSource, command: Command) -> Result<Outcome, ReadError> {
+        Ok(match command {
             Command::Put { key, value, precondition, expiry } => {
                 match self.check_precondition(&key, precondition) {
                     Err(rejected) => rejected,
@@ -161,15 +208,15 @@ impl State {
                     Ok(()) => Outcome::Deleted { previous: self.current.remove(source, &key) },
                 }
             }
-            Command::Txn(txn) => self.execute_txn(source, &txn),
+            Command::Txn(txn) => self.execute_txn(source, &txn)?,
             Command::Idempotent { id, command } => {
                 let hash = command_hash(&command);
                 if let Some(repeated) =
                     self.current.writes.duplicate_outcome(source.owner, &id, hash)
                 {
-                    return repeated;
+                    return Ok(repeated);
                 }
-                let outcome = self.execute(source, *command);
+                let outcome = self.execute(source, *command)?;
                 self.current.record_write(source, &id, hash, &outcome);
                 outcome
             }
@@ -200,7 +247,7 @@ impl State {
             Command::Token(change) => {
                 Outcome::Token(self.current.tokens.apply(source.index, change))
             }
-        }
+        })
     }
 
     fn put(
@@ -225,23 +272,26 @@ impl State {
         Outcome::Put { previous: self.current.set(source, key, value, lease) }
     }
 
-    fn execute_txn(&mut self, source: ChangeSource, txn: &Txn) -> Outcome {
+    fn execute_txn(&mut self, source: ChangeSource, txn: &Txn) -> Result<Outcome, ReadError> {
         let before = self.current.clone();
         match txn::execute(&mut self.current, &before, source, txn) {
             Ok(result) if matches!(txn.kind, TxnKind::General | TxnKind::Tagged(_)) => {
-                Outcome::Txn(result)
+                Ok(Outcome::Txn(result))
             }
-            Ok(result) if result.succeeded => Outcome::Applied,
-            Ok(_) => self.rejection(txn),
+            Ok(result) if result.succeeded => Ok(Outcome::Applied),
+            Ok(_) => self.rejection(txn).inspect_err(|_| self.current = before),
             Err(error) => {
                 self.current = before;
-                Outcome::TxnFailed(error)
+                match error {
+                    TxnAbort::Failed(error) => Ok(Outcome::TxnFailed(error)),
+                    TxnAbort::Unreadable(error) => Err(error),
+                }
             }
         }
     }
 
     /// Names the first operation of a batch whose precondition does not hold.
-    fn rejection(&self, batch: &Txn) -> Outcome {
+    fn rejection(&self, batch: &Txn) -> Result<Outcome, ReadError> {
         let reject = |(operation, op): (u32, &TxnOp)| {
             let key = match op {
                 TxnOp::Put { key, .. } => key.clone(),
@@ -251,13 +301,16 @@ impl State {
             let conditions = batch.conditions.iter().filter(|it| it.keys.contains(&key));
             let check = Txn { conditions: conditions.cloned().collect(), ..Txn::default() };
             let actual = self.current.get(&key).map(|entry| entry.metadata().modify_index);
-            let holds = self.current.dry_run_txn(&check).ok()?.succeeded;
-            (!holds).then_some(Outcome::Rejected { operation, actual })
+            match self.current.dry_run_txn(&check) {
+                Ok(it) => (!it.succeeded).then_some(Ok(Outcome::Rejected { operation, actual })),
+                Err(TxnAbort::Failed(_)) => None,
+                Err(TxnAbort::Unreadable(error)) => Some(Err(error)),
+            }
         };
         (0..)
             .zip(&batch.then)
             .find_map(reject)
-            .unwrap_or(Outcome::Rejected { operation: 0, actual: None })
+            .unwrap_or(Ok(Outcome::Rejected { operation: 0, actual: None }))
     }
 
     /// Checks the precondition of an operation. Most writes have none, and then the key is not

@@ -1,12 +1,11 @@
-//! Encodes a whole state as a snapshot and decodes it. The bytes are the same on every node (S3).
+//! Encodes a state without its history, and decodes it. The bytes are the same on every node (S3).
 //!
 //! `consensus` stores and sends snapshots, and puts its own data into `extra`. The encoder returns
 //! chunks and the decoder reads a stream, so that a large snapshot is never in memory as a whole.
 //! `docs/internals/formats.md` specifies the bytes.
 //!
 //! # Invariants
-//! - Numbers are little endian. Equal states with equal changes and equal `extra` have equal
-//!   bytes.
+//! - Numbers are little endian. Equal states with equal `extra` have equal bytes.
 //! - SN2 A snapshot with a changed, missing or additional byte is refused. No input causes a panic.
 //! - SN3 Memory for a long part is allocated while its bytes arrive, not in advance because of a
 //!   length in the input.
@@ -16,44 +15,62 @@ mod decode;
 use std::io;
 use std::iter::once;
 
-use bitacora_types::{
-    Key, KeyEntry, KeyMetadata, LeaseId, Position, TokenId, ValidationError, Value, WriteId,
-};
+use bitacora_types::{IndexEntry, Key, LeaseId, Position, TokenId, ValidationError, WriteId};
 use bytes::{Bytes, BytesMut};
 
+#[cfg(any(test, feature = "test-util"))]
+pub use self::decode::in_turn;
 pub(crate) use self::decode::insert_ascending;
-pub use self::decode::{JoinFn, Summary, decode, decode_with_join, keys_bytes_above, verify};
+pub use self::decode::{JoinFn, Summary, decode, import, verify};
 
-use super::changes::KeyChange;
 use super::dedup::WriteRecord;
 use super::kv::{KEY_OVERHEAD_BYTES, StateView};
 use super::leases::Lease;
 use super::tokens::Token;
-use crate::Owner;
 use crate::command::UnsupportedFormat;
+use crate::entry_codec::{self, HEADER_BYTES};
+use crate::{Frontier, Owner, ReadError, Values};
 
 /// Size of the chunks that [`encode`] returns. The last one may be smaller.
 pub const CHUNK_BYTES: usize = 1 << 20;
 
-const MAGIC: &[u8; 8] = b"BITASNAP";
 /// An entry, without the key and the value.
-const ENTRY_FIXED: usize = 2 + 4 + 4 * 8 + 1;
+const ENTRY_FIXED: usize = 2 + HEADER_BYTES;
 const ENTRY_FIXED_BYTES: u64 = ENTRY_FIXED as u64;
-/// Index, time and TTL of a change.
-const CHANGE_FIXED_BYTES: u64 = 8 + 8 + 8;
-/// The snapshot of an empty state: magic, format, position, six lengths, two indexes, hash and CRC.
-const FRAME_BYTES: u64 = 8 + 1 + 17 + 6 * 8 + 2 * 8 + 16 + 4;
+
+/// The snapshot of an empty state: magic, format, position, five lengths, four numbers, hash and CRC.
+const FRAME_BYTES: u64 = 8 + 1 + 17 + 5 * 8 + 4 * 8 + 16 + 4;
 const LEASE_BYTES: u64 = 33;
 /// What precedes an encoded token.
 const TOKEN_FIXED_BYTES: u64 = 8 + 4;
 /// A write with an id, without the id and the outcome.
 const WRITE_FIXED_BYTES: u64 = 32 + 16 + 1 + 4;
 
+/// How a snapshot has large values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Form {
+    /// As references to tables.
+    Checkpoint,
+    /// As bytes.
+    Backup,
+}
+
+impl Form {
+    const fn magic(self) -> [u8; 8] {
+        match self {
+            Self::Checkpoint => *b"BITACKPT",
+            Self::Backup => *b"BITASNAP",
+        }
+    }
+}
+
 /// Why a snapshot is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    #[error("the snapshot could not be read")]
+    #[error("the snapshot could not be read: {0}")]
     Read(#[source] io::Error),
+    #[error("a value could not be stored: {0}")]
+    Store(#[source] io::Error),
     #[error("the snapshot ends inside its {0}")]
     Truncated(&'static str),
     #[error("the file is not a snapshot")]
@@ -74,10 +91,15 @@ pub enum SnapshotError {
     TrailingBytes,
 }
 
-/// Encodes a view and the caller's `extra` bytes, in chunks.
-pub fn encode<'a>(view: &'a StateView, extra: &'a [u8]) -> impl Iterator<Item = Bytes> + Send + 'a {
+/// Encodes a view and the caller's `extra` bytes, in chunks. Only [`Form::Backup`] can fail, and
+/// needs a blocking view.
+pub fn encode<'a>(
+    view: &'a StateView,
+    extra: &'a [u8],
+    form: Form,
+) -> impl Iterator<Item = Result<Bytes, ReadError>> + Send + 'a {
     let mut header = Vec::with_capacity(64);
-    header.extend_from_slice(MAGIC);
+    header.extend_from_slice(&form.magic());
     header.push(view.format().get());
     let (term, index) =
         view.applied().map_or((0, 0), |applied| (applied.term.get(), applied.index.get()));
@@ -85,6 +107,7 @@ pub fn encode<'a>(view: &'a StateView, extra: &'a [u8]) -> impl Iterator<Item = 
     header.extend_from_slice(&term.to_le_bytes());
     header.extend_from_slice(&index.to_le_bytes());
     header.extend_from_slice(&(extra.len() as u64).to_le_bytes());
+    let Frontier { sequence, value_id, index } = view.frontier();
     let number = |number: u64| once(Section::Bytes(number.to_le_bytes().to_vec()));
     let sections = number(view.len() as u64)
         .chain(view.iter().map(|(key, entry)| Section::Entry(key, entry)))
@@ -94,23 +117,24 @@ pub fn encode<'a>(view: &'a StateView, extra: &'a [u8]) -> impl Iterator<Item = 
         .chain(view.leases(None).map(|(id, lease)| Section::Lease(id, lease)))
         .chain(number(view.tokens_len() as u64))
         .chain(view.tokens().map(|(id, token)| Section::Token(id, token)))
-        .chain(number(view.compacted_index().get()))
+        .chain(
+            [view.compacted_index().get(), sequence, value_id, index.get()]
+                .into_iter()
+                .flat_map(number),
+        )
         .chain(once(Section::Bytes(view.hash().to_bytes().to_vec())))
-        .chain(number(view.changes.complete_from().get()))
-        .chain(number(view.changes.len()))
-        .chain(view.changes.iter().map(Section::Change))
         .chain(once(Section::Checksum));
-    let mut chunks = ChunkEncoder { sections, pending: BytesMut::new(), crc: 0 };
+    let values = (form == Form::Backup).then(|| view.values());
+    let mut chunks = ChunkEncoder { sections, values, pending: BytesMut::new(), crc: 0 };
     chunks.put(&header);
     chunks.put(extra);
     chunks
 }
 
 /// Number of bytes that [`encode`] returns in total.
-pub fn encoded_len(view: &StateView, extra: &[u8]) -> u64 {
+pub fn encoded_len(view: &StateView, extra: &[u8], form: Form) -> u64 {
     let fixed = [
         (view.len() as u64, ENTRY_FIXED_BYTES),
-        (view.changes.len(), CHANGE_FIXED_BYTES + ENTRY_FIXED_BYTES),
         (view.writes.len() as u64, WRITE_FIXED_BYTES),
         (view.leases_len() as u64, LEASE_BYTES),
         (view.tokens_len() as u64, TOKEN_FIXED_BYTES),
@@ -118,8 +142,7 @@ pub fn encoded_len(view: &StateView, extra: &[u8]) -> u64 {
     let content = [
         extra.len() as u64,
         view.key_bytes(),
-        view.value_bytes(),
-        view.changes.content_bytes(),
+        if form == Form::Backup { view.value_bytes() } else { view.inline_bytes },
         view.writes.content_bytes(),
         view.tokens.total_bytes(),
     ];
@@ -127,50 +150,48 @@ pub fn encoded_len(view: &StateView, extra: &[u8]) -> u64 {
     fixed.chain(content).fold(FRAME_BYTES, u64::saturating_add)
 }
 
-/// [`StateView::estimated_bytes`] for so many keys, whose encoding has `length` bytes.
-pub const fn decoded_bytes(keys: u64, length: u64) -> u64 {
-    keys.saturating_mul(KEY_OVERHEAD_BYTES - ENTRY_FIXED_BYTES).saturating_add(length)
-}
-
-/// Whether these chunks of a whole snapshot match the checksum at its end. Unlike [`decode`], this
-/// needs no memory for the state.
-///
-/// # Errors
-/// The first error of `chunks`.
-pub fn has_valid_checksum(mut chunks: impl Iterator<Item = io::Result<Bytes>>) -> io::Result<bool> {
-    /// The CRC-32C of any bytes that end with their own CRC-32C, in little endian.
-    const RESIDUE: u32 = 0x4867_4bc7;
-    let crc = chunks.try_fold(0, |crc, chunk| chunk.map(|it| crc32c::crc32c_append(crc, &it)))?;
-    Ok(crc == RESIDUE)
+/// A lower bound of [`StateView::estimated_bytes`] for so many keys.
+pub const fn decoded_bytes_min(keys: u64) -> u64 {
+    keys.saturating_mul(KEY_OVERHEAD_BYTES)
 }
 
 /// What follows the header of a snapshot.
 enum Section<'a> {
-    Entry(&'a Key, &'a KeyEntry),
+    Entry(&'a Key, &'a IndexEntry),
     Write(Owner, &'a WriteId, &'a WriteRecord),
     Lease(LeaseId, Lease),
     Token(TokenId, &'a Token),
     /// The fields between lists.
     Bytes(Vec<u8>),
-    Change(&'a KeyChange),
+
     Checksum,
 }
 
-struct ChunkEncoder<I> {
+struct ChunkEncoder<'a, I> {
+    /// For [`Form::Backup`].
+    values: Option<&'a Values>,
     sections: I,
     pending: BytesMut,
     /// CRC of the chunks that were returned.
     crc: u32,
 }
 
-impl<I> ChunkEncoder<I> {
+impl<I> ChunkEncoder<'_, I> {
     fn put(&mut self, bytes: &[u8]) {
         self.pending.extend_from_slice(bytes);
     }
 
-    fn put_section(&mut self, section: Section<'_>) {
+    fn put_section(&mut self, section: Section<'_>) -> Result<(), ReadError> {
         match section {
-            Section::Entry(key, entry) => self.put_entry(key, Some(entry)),
+            Section::Entry(key, entry) => {
+                entry_codec::put_key_len(&mut self.pending, key);
+                entry_codec::put_header(&mut self.pending, entry);
+                self.put(key.as_bytes());
+                match self.values {
+                    Some(values) => self.put(values.load(key, entry)?.value().stored_bytes()),
+                    None => entry_codec::put_content(&mut self.pending, entry),
+                }
+            }
             Section::Bytes(bytes) => self.put(&bytes),
             Section::Lease(id, Lease { ttl_ms, granted, is_implicit, owner, .. }) => {
                 let numbers = [id.get(), ttl_ms, granted.get(), owner.0];
@@ -194,47 +215,26 @@ impl<I> ChunkEncoder<I> {
                 self.put(&u32::try_from(outcome.len()).unwrap_or(u32::MAX).to_le_bytes());
                 self.put(outcome);
             }
-            Section::Change(change) => {
-                self.put(&change.index.get().to_le_bytes());
-                self.put(&change.wall_unix_ms.to_le_bytes());
-                self.put(&change.before_ttl_ms.to_le_bytes());
-                self.put_entry(&change.key, change.before.as_ref());
-            }
+
             Section::Checksum => {
                 let crc = crc32c::crc32c_append(self.crc, &self.pending);
                 self.put(&crc.to_le_bytes());
             }
         }
-    }
-
-    fn put_entry(&mut self, key: &Key, entry: Option<&KeyEntry>) {
-        let key = key.as_bytes();
-        let value = entry.map(KeyEntry::value);
-        let stored = value.map_or(&[][..], Value::stored_bytes);
-        let value_len = value.map_or(0, |value| value.as_bytes().len());
-        let KeyMetadata { create_index, modify_index, version, lease } =
-            entry.map(KeyEntry::metadata).unwrap_or_default();
-        let numbers = [create_index.get(), modify_index.get(), version];
-        // The limits of keys and values are smaller than the maximum of these fields.
-        self.put(&u16::try_from(key.len()).unwrap_or(u16::MAX).to_le_bytes());
-        self.put(&u32::try_from(value_len).unwrap_or(u32::MAX).to_le_bytes());
-        self.put(numbers.map(u64::to_le_bytes).as_flattened());
-        self.put(&lease.map_or(0, LeaseId::get).to_le_bytes());
-        let content_type_len = stored.len().saturating_sub(value_len);
-        self.put(&[u8::try_from(content_type_len).unwrap_or(u8::MAX)]);
-        self.put(key);
-        self.put(stored);
+        Ok(())
     }
 }
 
-impl<'a, I: Iterator<Item = Section<'a>>> Iterator for ChunkEncoder<I> {
-    type Item = Bytes;
+impl<'a, I: Iterator<Item = Section<'a>>> Iterator for ChunkEncoder<'a, I> {
+    type Item = Result<Bytes, ReadError>;
 
-    fn next(&mut self) -> Option<Bytes> {
+    fn next(&mut self) -> Option<Self::Item> {
         while self.pending.len() < CHUNK_BYTES
             && let Some(section) = self.sections.next()
         {
-            self.put_section(section);
+            if let Err(error) = self.put_section(section) {
+                return Some(Err(error));
+            }
         }
         let length = self.pending.len().min(CHUNK_BYTES);
         if length == 0 {
@@ -242,6 +242,6 @@ impl<'a, I: Iterator<Item = Section<'a>>> Iterator for ChunkEncoder<I> {
         }
         let chunk = self.pending.split_to(length).freeze();
         self.crc = crc32c::crc32c_append(self.crc, &chunk);
-        Some(chunk)
+        Some(Ok(chunk))
     }
 }

@@ -22,6 +22,7 @@ use crate::command::{
     Denied, Format, NewToken, Principal, TokenChange, TokenExpiry, TokenOutcome, UnsupportedFormat,
     decode_proposal, encode_proposal,
 };
+use crate::snapshot::{Form, encoded_len, in_turn};
 
 fn key(text: &str) -> Key {
     text.parse().unwrap()
@@ -61,13 +62,20 @@ fn write(pairs: &[(&str, &str)]) -> Option<Proposal> {
 fn run(history: &[Option<Proposal>]) -> (State, Vec<Outcome>) {
     let mut state = State::new();
     let positions = (0..).map(at);
-    let outcomes =
-        history.iter().zip(positions).map(|(entry, at)| state.apply(at, entry.clone())).collect();
+    let outcomes = history
+        .iter()
+        .zip(positions)
+        .map(|(entry, at)| state.apply(at, entry.clone()).unwrap())
+        .collect();
     (state, outcomes)
 }
 
 fn snapshot_bytes(view: &StateView, extra: &[u8]) -> Vec<u8> {
-    snapshot::encode(view, extra).flatten().collect()
+    snapshot::encode(view, extra, Form::Checkpoint).flat_map(Result::unwrap).collect()
+}
+
+fn load(view: &StateView, key: &Key) -> KeyEntry {
+    view.values().load(key, view.get(key).unwrap()).unwrap()
 }
 
 fn rejected(actual: Option<u64>) -> Outcome {
@@ -90,7 +98,7 @@ fn a_write_with_a_key_given_twice_keeps_the_last_value_and_counts_one_change() {
     let entry = state.current().get(&key("a")).unwrap();
     let (create_index, modify_index) = (Index::new(0), Index::new(1));
     let numbers = KeyMetadata { create_index, modify_index, version: 2, lease: None };
-    assert_eq!(*entry, KeyEntry::new(value("4"), numbers));
+    assert_eq!(*entry, IndexEntry::inline(value("4"), numbers));
 }
 
 #[test]
@@ -151,8 +159,8 @@ fn a_batch_of_an_old_log_has_its_old_outcome() {
 #[cfg(debug_assertions)]
 fn applying_an_entry_twice_panics_in_a_debug_build_s1() {
     let mut state = State::new();
-    state.apply(at(1), None);
-    state.apply(at(1), None);
+    state.apply(at(1), None).unwrap();
+    state.apply(at(1), None).unwrap();
 }
 
 #[test]
@@ -160,7 +168,7 @@ fn a_view_is_unaffected_by_later_entries_s7() {
     let (mut state, _) = run(&[write(&[("a", "1")])]);
     let view = state.view();
     let before = snapshot_bytes(&view, b"");
-    state.apply(at(1), write(&[("a", "2"), ("b", "3")]));
+    state.apply(at(1), write(&[("a", "2"), ("b", "3")])).unwrap();
     assert_eq!(snapshot_bytes(&view, b""), before);
     assert_eq!(view.get(&key("b")), None);
     assert_eq!(view.applied(), Some(at(0)));
@@ -171,9 +179,9 @@ fn a_value_that_is_read_and_written_again_changes_no_older_view_s7() {
     let (mut state, _) = run(&[write(&[("a", "1")])]);
     let view = state.view();
     // Shares its buffer with the entry in the state.
-    let read = view.get(&key("a")).unwrap().value().clone();
+    let read = load(&view, &key("a")).value().clone();
     let pairs = vec![(key("a"), read.clone()), (key("b"), read.clone())];
-    state.apply(at(1), Some(proposal(Command::put_all(pairs))));
+    state.apply(at(1), Some(proposal(Command::put_all(pairs)))).unwrap();
     let numbers = |view: &StateView, name| {
         let entry = view.get(&key(name)).unwrap();
         let KeyMetadata { create_index, modify_index, version, .. } = entry.metadata();
@@ -213,12 +221,15 @@ fn a_snapshot_is_cut_into_chunks_and_read_again_from_a_stream() {
     let big = "x".repeat(400_000);
     let pairs: Vec<_> = ["a", "b", "c", "d", "e", "f", "g"].map(|name| (name, &*big)).to_vec();
     let (state, _) = run(&[write(&pairs)]);
-    let chunks: Vec<Bytes> = snapshot::encode(state.current(), b"who is a member").collect();
+    let chunks: Vec<Bytes> = snapshot::encode(state.current(), b"who is a member", Form::Backup)
+        .map(Result::unwrap)
+        .collect();
     assert_eq!(chunks.len(), 3);
     assert!(chunks[..2].iter().all(|chunk| chunk.len() == snapshot::CHUNK_BYTES));
     let bytes = chunks.concat();
-    assert_eq!(bytes.len() as u64, snapshot::encoded_len(state.current(), b"who is a member"));
-    let (decoded, extra) = snapshot::decode(&*bytes, u64::MAX).unwrap();
+    assert_eq!(bytes.len() as u64, encoded_len(state.current(), b"who is a member", Form::Backup));
+    let (decoded, extra) =
+        snapshot::import(&*bytes, &mut DiscardValues::default(), in_turn).unwrap();
     assert_eq!(extra, b"who is a member");
     assert_eq!(decoded.current(), state.current());
 }
@@ -229,21 +240,8 @@ fn a_snapshot_of_many_keys_is_read_as_the_same_state() {
     let pairs: Vec<_> = names.iter().map(|name| (&**name, "v")).collect();
     let (state, _) = run(&[write(&pairs)]);
     let bytes = snapshot_bytes(state.current(), b"");
-    let (decoded, _) = snapshot::decode(&*bytes, u64::MAX).unwrap();
+    let (decoded, _) = snapshot::decode(&*bytes, in_turn).unwrap();
     assert_eq!(decoded.current(), state.current());
-}
-
-#[test]
-fn a_snapshot_whose_changes_contradict_its_keys_is_refused() {
-    let set = put("k", "1", Precondition::None);
-    let (mut removed, _) = run(&[set.clone(), delete("k", Precondition::None)]);
-    removed.set_history_limit(HistoryLimit::of_bytes(300));
-    let decode = |view: &StateView| snapshot::decode(&*snapshot_bytes(view, b""), u64::MAX);
-    let view = removed.view();
-    assert_eq!((view.history_len(), decode(&view).is_ok()), (1, true));
-    let mut still_there = run(&[set, None]).0.view();
-    still_there.changes = view.changes;
-    assert!(decode(&still_there).is_err());
 }
 
 #[test]
@@ -254,22 +252,22 @@ fn a_snapshot_with_any_byte_flipped_or_missing_or_added_is_refused_sn2() {
         for bit in [0x01, 0x80, 0xff] {
             let mut corrupt = bytes.clone();
             corrupt[place] ^= bit;
-            assert!(snapshot::decode(&*corrupt, u64::MAX).is_err(), "byte {place} xor {bit:#x}");
+            assert!(snapshot::decode(&*corrupt, in_turn).is_err(), "byte {place} xor {bit:#x}");
         }
-        assert!(snapshot::decode(&bytes[..place], u64::MAX).is_err(), "cut at {place}");
+        assert!(snapshot::decode(&bytes[..place], in_turn).is_err(), "cut at {place}");
     }
     let mut newer = bytes.clone();
     newer[8] = 200;
-    let result = snapshot::decode(&*newer, u64::MAX);
+    let result = snapshot::decode(&*newer, in_turn);
     assert!(matches!(result, Err(snapshot::SnapshotError::Corrupt(_))));
     let end = newer.len() - 4;
     let checksum = crc32c::crc32c(&newer[..end]).to_le_bytes();
     newer[end..].copy_from_slice(&checksum);
-    let result = snapshot::decode(&*newer, u64::MAX);
+    let result = snapshot::decode(&*newer, in_turn);
     assert!(matches!(result, Err(snapshot::SnapshotError::Format(UnsupportedFormat::TooNew(200)))));
     let longer = [&*bytes, b"\0"].concat();
     assert!(matches!(
-        snapshot::decode(&*longer, u64::MAX),
+        snapshot::decode(&*longer, in_turn),
         Err(snapshot::SnapshotError::TrailingBytes)
     ));
 }
@@ -363,25 +361,36 @@ fn a_compaction_hides_only_the_history_before_it() {
     let history = [put("0"), put("1"), put("2"), put("3"), compact(2), compact(2), compact(9)];
     let (mut state, outcomes) = run(&history);
     let refused = |index| Outcome::TxnFailed(TxnError::InvalidCompactionIndex(Index::new(index)));
-    let mut digests = Vec::new();
+
     assert!(matches!(&outcomes[4], Outcome::Txn(done) if done.results == [TxnOpResult::Compacted]));
     assert_eq!(outcomes[5..], [refused(2), refused(9)]);
     for again in [false, true] {
-        let (now, all) = (state.current(), KeyRange::all());
-        let value = |index| {
-            let mut found = now.range_at(Index::new(index), &all).ok()?;
-            found.next().map(|(_, entry)| entry.value().as_bytes().to_vec())
-        };
-        let values: Vec<_> = (0..4).map(value).collect();
-        let known = |value: &str| Some(value.as_bytes().to_vec());
-        assert_eq!(values, [None, None, known("2"), known("3")], "after a snapshot: {again}");
-        assert!(now.changes(Index::new(1), &all, 9, 9).is_err());
-        assert_eq!(now.changes(Index::new(2), &all, 9, 99).unwrap().0.len(), 2);
-        assert_eq!((now.revision(), now.history_len()), (Index::new(3), 2));
-        digests.push(now.range_at(Index::new(2), &all).unwrap().next().unwrap().1.digest());
-        state = snapshot::decode(&*snapshot_bytes(now, b""), u64::MAX).unwrap().0;
+        let now = state.current();
+        let readable = [0, 1, 2, 3].map(|index| now.check_not_compacted(Index::new(index)).is_ok());
+        assert_eq!(
+            (readable, now.revision()),
+            ([false, false, true, true], Index::new(3)),
+            "after a snapshot: {again}"
+        );
+        state = snapshot::decode(&*snapshot_bytes(now, b""), in_turn).unwrap().0;
     }
-    assert!(digests[0] != 0 && digests[0] == digests[1], "{digests:?}");
+}
+
+#[test]
+fn a_condition_is_charged_for_the_large_values_that_it_reads() {
+    let (names, long): (Vec<_>, _) = ((0..200).map(|it| it.to_string()).collect(), "x".repeat(300));
+    let compare = |relation| {
+        let conditions = vec![Condition {
+            keys: KeyRange::all(),
+            relation,
+            operand: Operand::Value(value("y")),
+        }];
+        Some(proposal(Command::Txn(Txn { conditions, ..Txn::default() })))
+    };
+    let fill = write(&names.iter().map(|name| (&**name, &*long)).collect::<Vec<_>>());
+    let (_, outcomes) = run(&[fill, compare(Relation::NotEqual), compare(Relation::Less)]);
+    assert!(matches!(&outcomes[1], Outcome::Txn(it) if it.succeeded), "the lengths decide");
+    assert_eq!(outcomes[2], Outcome::TxnFailed(TxnError::TooManyKeys(12_000)));
 }
 
 /// A simple model of the state.
@@ -527,8 +536,18 @@ fn model_read(model: &Model, op: &TxnOp) -> TxnOpResult {
             TxnOpResult::Listed { items, next }
         }
         TxnOp::Scan { keys } => {
-            let map = model.keys.clone().into_iter().collect();
-            TxnOpResult::Scanned(command::txn::KeySnapshot { map, keys: keys.clone() })
+            let map = model
+                .keys
+                .iter()
+                .map(|(key, it)| {
+                    (key.clone(), IndexEntry::inline(it.value().clone(), it.metadata()))
+                })
+                .collect();
+            TxnOpResult::Scanned(command::txn::KeySnapshot {
+                map,
+                keys: keys.clone(),
+                values: Values::default(),
+            })
         }
         _ => unreachable!("the others change something"),
     }
@@ -663,7 +682,7 @@ fn an_id_belongs_to_one_write_and_the_oldest_are_evicted_wr1() {
     let (mut state, mut index) = (State::new(), 0);
     let mut apply = |entry: &Proposal| {
         index += 1;
-        state.apply(at(index), Some(entry.clone()))
+        state.apply(at(index), Some(entry.clone())).unwrap()
     };
     assert_eq!(apply(&once("a", "k")), Outcome::Put { previous: None });
     assert_eq!(apply(&once("a", "other")), Outcome::WriteIdConflict);
@@ -688,7 +707,7 @@ fn transaction_results_are_evicted_before_their_ids_wr2() {
     let txn = |op| Command::Txn(Txn { then: vec![op], ..Txn::default() });
     let value = "x".repeat(VALUE_BYTES);
     let mut state = State::new();
-    let mut apply = |index, entry: &Proposal| state.apply(at(index), Some(entry.clone()));
+    let mut apply = |index, entry: &Proposal| state.apply(at(index), Some(entry.clone())).unwrap();
     apply(1, &put("large", &value, Precondition::None).unwrap());
     apply(2, &once("first", txn(TxnOp::Add { key: key("n"), amount: 1 })));
     // Fails with a long outcome, and changes nothing.
@@ -736,7 +755,8 @@ fn an_owner_evicts_only_its_own_write_ids_for_an_hour_wr3() {
     let mut delete = |name: &str, wall_unix_ms, id: &str| {
         index += 1;
         let command = Command::Delete { key: key("k"), precondition: Precondition::None };
-        let outcome = state.apply(at(index), Some(owned_by(name, wall_unix_ms, id, command)));
+        let outcome =
+            state.apply(at(index), Some(owned_by(name, wall_unix_ms, id, command))).unwrap();
         matches!(outcome, Outcome::Duplicate { .. })
     };
     assert!(!delete("bank", 0, "n0"));
@@ -783,64 +803,6 @@ fn a_lease_needs_the_right_to_write_all_its_keys_or_its_owner_tn4() {
 fn owned(token: u64, name: &str, entry: Option<Proposal>) -> Option<Proposal> {
     let principal = Some(Principal { token: TokenId::new(token), name: name.parse().unwrap() });
     entry.map(|entry| Proposal { principal, ..entry })
-}
-
-#[test]
-fn thousands_of_changes_are_found_again_kc2() {
-    let mut state = State::new();
-    state.set_history_limit(HistoryLimit::of_bytes(1 << 20));
-    let mut seen = Vec::new();
-    for index in 0..10_000 {
-        let name = format!("key{}", index * 7 % 100);
-        state.apply(at(index), put(&name, &index.to_string(), Precondition::None));
-        seen.push((index, state.view()));
-    }
-    let (now, all) = (state.current(), KeyRange::prefix(vec![]));
-    let from = now.history_start().get();
-    assert!((3_000..7_000).contains(&from), "changes are kept from {from}");
-    for (index, then) in seen.iter().filter(|(index, _)| *index >= from && index % 100 == 0) {
-        assert!(now.range_at(Index::new(*index), &all).unwrap().eq(then.range(&all)), "{index}");
-        let (found, next) = now.changes(Index::new(*index), &all, 64, usize::MAX).unwrap();
-        let indexes = found.iter().map(|change| change.index.get());
-        assert!(indexes.eq(*index..next.get()), "{index} to {next}");
-    }
-}
-
-#[test]
-fn the_history_gets_the_memory_that_is_free_and_ends_at_its_age() {
-    let mut state = State::new();
-    state.set_history_limit(HistoryLimit::of_bytes(100_000));
-    let mut write = |name: &str, length| {
-        let entry = put(name, &"v".repeat(length), Precondition::None);
-        let position = at(state.current().next_index().get());
-        state.apply(position, entry.map(|entry| Proposal { wall_unix_ms: 0, ..entry }));
-        state.current().history_len()
-    };
-    assert_eq!((0..200).map(|_| write("hot", 805)).max(), Some(99));
-    assert_eq!(write("large", 200_000), 20, "a fifth is reserved");
-    let start = state.current().history_start();
-    state
-        .set_history_limit(HistoryLimit { max_age_ms: 60_000, ..HistoryLimit::of_bytes(u64::MAX) });
-    for (wall_unix_ms, evicted) in [(60_000, 0), (60_001, 1)] {
-        let entry = put("hot", "", Precondition::None).map(|it| Proposal { wall_unix_ms, ..it });
-        state.apply(at(state.current().next_index().get()), entry);
-        assert_eq!(state.current().history_start().get(), start.get() + evicted);
-    }
-}
-
-#[test]
-fn the_deletion_of_a_full_state_fits_into_the_history() {
-    let names: Vec<_> = (0..400).map(|number| format!("{number:08}")).collect();
-    let fill = write(&names.iter().map(|name| (&**name, "")).collect::<Vec<_>>());
-    let delete = Command::Txn(vec![TxnOp::Delete { keys: KeyRange::all() }].into());
-    let mut state = State::new();
-    state.set_history_limit(HistoryLimit::of_bytes(100_000));
-    for (index, entry) in
-        (0..).zip([fill, Some(proposal(delete)), put("a", "", Precondition::None)])
-    {
-        state.apply(at(index), entry);
-        assert!(state.current().history_start().get() <= index.min(1), "{index}");
-    }
 }
 
 const EXPIRY: TokenExpiry = TokenExpiry { ttl_ms: 1, unix_ms: 1 };
@@ -927,7 +889,7 @@ fn the_ids_and_names_of_tokens_are_unique_tn1() {
 #[test]
 fn there_are_at_most_10000_tokens_and_without_them_the_state_is_as_before() {
     let mut state = State::new();
-    let mut apply = |index, entry| state.apply(at(index), entry);
+    let mut apply = |index, entry| state.apply(at(index), entry).unwrap();
     for id in 1..=TOKENS_MAX as u64 {
         apply(id, create(id, &id.to_string(), Rights::default()));
     }
@@ -936,7 +898,7 @@ fn there_are_at_most_10000_tokens_and_without_them_the_state_is_as_before() {
     apply(20_001, end(7));
     assert_eq!(apply(20_002, one_more), Outcome::Token(TokenOutcome::Applied));
     let mut empty = State::new();
-    empty.apply(at(20_002), None);
+    empty.apply(at(20_002), None).unwrap();
     assert_ne!(state.current().hash(), empty.current().hash());
     state.drop_tokens();
     state.start_new_cluster(at(30_000));
@@ -1007,15 +969,15 @@ fn a_snapshot_keeps_tokens_and_refuses_invalid_ones() {
     let admin = Rights { read: vec![Prefix::from(*b"a/")], ..Rights::ADMIN };
     let (state, _) = run(&[create(1, "ci", admin), create(2, "backup", Rights::default()), None]);
     let bytes = snapshot_bytes(state.current(), b"");
-    assert_eq!(bytes.len() as u64, snapshot::encoded_len(state.current(), b""));
-    let (decoded, _) = snapshot::decode(&*bytes, u64::MAX).unwrap();
+    assert_eq!(bytes.len() as u64, encoded_len(state.current(), b"", Form::Checkpoint));
+    let (decoded, _) = snapshot::decode(&*bytes, in_turn).unwrap();
     assert!(decoded.current().tokens().eq(state.current().tokens()));
     // Changes a byte, counted back from the first one of a name.
     let is_refused = |name: &str, back: usize, byte: u8| {
         let place = bytes.windows(name.len()).position(|part| part == name.as_bytes()).unwrap();
         let mut bytes = bytes.clone();
         bytes[place - back] = byte;
-        let error = snapshot::decode(&*bytes, u64::MAX).err().unwrap();
+        let error = snapshot::decode(&*bytes, in_turn).err().unwrap();
         error.to_string().contains("a token is not valid")
     };
     assert!(is_refused("backup", 0, b'd'), "not in the order of their names");
@@ -1185,7 +1147,7 @@ proptest! {
         }
         let now = state.current();
         let seen = Model {
-            keys: now.iter().map(|(key, entry)| (key.clone(), entry.clone())).collect(),
+            keys: now.iter().map(|(key, _)| (key.clone(), load(now, key))).collect(),
             leases: now.leases(None).map(|(id, lease)| (id, lease.is_implicit)).collect(),
         };
         let lengths = |length: fn(&Key, &Value) -> usize| {
@@ -1222,16 +1184,16 @@ proptest! {
     ) {
         let (mut state, _) = run(&history);
         let bytes = snapshot_bytes(state.current(), &extra);
-        prop_assert_eq!(bytes.len() as u64, snapshot::encoded_len(state.current(), &extra));
-        let (mut decoded, decoded_extra) = snapshot::decode(&*bytes, u64::MAX).unwrap();
+        prop_assert_eq!(bytes.len() as u64, encoded_len(state.current(), &extra, Form::Checkpoint));
+        let (mut decoded, decoded_extra) = snapshot::decode(&*bytes, in_turn).unwrap();
         prop_assert_eq!(decoded_extra, extra);
         prop_assert_eq!(decoded.current(), state.current());
         // Decoding adds the entries one by one to an empty state, so this hash is computed from all
         // entries.
         prop_assert_eq!(decoded.current().hash(), state.current().hash());
         for (entry, place) in more.iter().zip(history.len() as u64..) {
-            let here = state.apply(at(place), entry.clone());
-            prop_assert_eq!(decoded.apply(at(place), entry.clone()), here);
+            let here = state.apply(at(place), entry.clone()).unwrap();
+            prop_assert_eq!(decoded.apply(at(place), entry.clone()).unwrap(), here);
         }
         prop_assert_eq!(decoded.current().hash(), state.current().hash());
     }
@@ -1242,11 +1204,11 @@ proptest! {
     ) {
         let (mut whole, mut pieces) = (State::new(), State::new());
         for (index, (entry, is_cut)) in (0..).zip(&history) {
-            let outcome = whole.apply(at(index), entry.clone());
-            prop_assert_eq!(pieces.apply(at(index), entry.clone()), outcome);
+            let outcome = whole.apply(at(index), entry.clone()).unwrap();
+            prop_assert_eq!(pieces.apply(at(index), entry.clone()).unwrap(), outcome);
             if *is_cut {
                 let bytes = snapshot_bytes(pieces.current(), b"extra");
-                pieces = snapshot::decode(&*bytes, u64::MAX).unwrap().0;
+                pieces = snapshot::decode(&*bytes, in_turn).unwrap().0;
             }
             prop_assert_eq!(pieces.current().hash(), whole.current().hash());
         }
@@ -1254,25 +1216,22 @@ proptest! {
     }
 
     #[test]
-    fn historical_reads_match_old_views_across_snapshots_kc1_kc2(
-        history in vec((any_entry(), any::<bool>()), 1..40), keys in any_range(),
+    fn historical_reads_match_old_views_kc1_kc2(
+        history in vec(any_entry(), 1..40), keys in any_range(),
     ) {
         let mut state = State::new();
         let mut seen = Vec::new();
-        for (index, (entry, is_cut)) in (0..).zip(&history) {
-            state.apply(at(index), entry.clone());
-            if *is_cut {
-                let bytes = snapshot_bytes(state.current(), b"");
-                state = snapshot::decode(&*bytes, u64::MAX).unwrap().0;
-            }
+        for (index, entry) in (0..).zip(&history) {
+            state.apply(at(index), entry.clone()).unwrap();
             seen.push(state.view());
         }
         let (now, mut changed, mut revision) = (state.current(), 0, Index::default());
         prop_assert_eq!(now.history_start(), Index::new(0));
         for ((index, then), place) in (0..).map(Index::new).zip(&seen).zip(0_usize..) {
-            let range: Vec<_> = now.range_at(index, &keys).unwrap().collect();
-            prop_assert_eq!(range, then.range(&keys).collect::<Vec<_>>());
-            let matching = now.all_changes(index, 0).unwrap().filter(|it| keys.contains(&it.key));
+            let range: Vec<_> = now.range_at(index, &keys).unwrap().flatten().collect();
+            prop_assert_eq!(range, then.range(&keys).map(borrowed).collect::<Vec<_>>());
+            let matching = now.recent_changes(index, 0).unwrap();
+            let matching = matching.filter(|it| keys.contains(&it.key));
             let (indexed, _) = now.changes(index, &keys, usize::MAX, usize::MAX).unwrap();
             prop_assert!(matching.eq(&indexed), "KC3");
             let before = place.checked_sub(1).map(|place| &seen[place]);
@@ -1286,38 +1245,15 @@ proptest! {
                 let key = &change.key;
                 prop_assert_eq!(change.before.as_ref(), before.and_then(|view| view.get(key)));
                 prop_assert_eq!(change.after.as_ref(), then.get(key));
-                prop_assert!(now.key_history(&change.key, index.next()).next() == Some(change));
+                let newest = now.key_history(key, index.next()).next();
+                prop_assert_eq!(&newest.unwrap().unwrap(), *change);
             }
             let differ = |key: &&Key| before.and_then(|view| view.get(key)) != then.get(key);
             let old = before.into_iter().flat_map(StateView::iter).map(|(key, _)| key);
             let all: BTreeSet<_> = old.chain(then.iter().map(|(key, _)| key)).collect();
             prop_assert_eq!(all.into_iter().filter(differ).count(), changes.len());
         }
-        prop_assert_eq!(now.history_len(), changed);
-    }
-
-    #[test]
-    fn history_is_evicted_by_whole_entries_and_reads_report_it_kc2(
-        history in any_history(), max_bytes in 0..4_000_u64,
-    ) {
-        let (whole, _) = run(&history);
-        let (mut state, all) = (State::new(), KeyRange::prefix(vec![]));
-        state.set_history_limit(HistoryLimit::of_bytes(max_bytes));
-        for (index, entry) in (0..).zip(&history) {
-            state.apply(at(index), entry.clone());
-        }
-        prop_assert_eq!(state.current().revision(), whole.current().revision());
-        let from = state.current().history_start();
-        let kept = state.current().changes(from, &all, usize::MAX, usize::MAX);
-        let whole = whole.current().changes(from, &all, usize::MAX, usize::MAX);
-        prop_assert_eq!(kept, whole);
-        if let Some(before) = from.previous() {
-            let forgotten = Some(HistoryCompacted { complete_from: from });
-            prop_assert_eq!(state.current().changes(before, &all, 1, 1).err(), forgotten);
-            let is_compacted =
-                before < state.current().compacted_index().min(state.current().revision());
-            prop_assert_eq!(state.current().range_at(before, &all).is_err(), is_compacted);
-        }
+        prop_assert_eq!(now.frontier().sequence, changed);
     }
 
     #[test]
@@ -1337,32 +1273,13 @@ proptest! {
         for (index, number) in (history.len() as u64..).zip(&again) {
             let number = number.index(history.len());
             let Some(entry) = &history[number] else { continue };
-            let repeated = state.apply(at(index), Some(entry.clone()));
+            let repeated = state.apply(at(index), Some(entry.clone())).unwrap();
             let outcome = Box::new(outcomes[number].clone());
             prop_assert_eq!(repeated, Outcome::Duplicate { position: at(number as u64), outcome });
-            state = snapshot::decode(&*snapshot_bytes(state.current(), b""), u64::MAX).unwrap().0;
+            state = snapshot::decode(&*snapshot_bytes(state.current(), b""), in_turn).unwrap().0;
         }
         let after: Vec<_> = state.current().iter().map(|(k, e)| (k.clone(), e.clone())).collect();
         prop_assert_eq!(after, before);
-    }
-
-    #[test]
-    fn only_the_changes_that_fit_are_kept_of_a_snapshot_kc2(
-        history in any_history(), max_bytes in 0_u64..4000,
-    ) {
-        let mut state = State::new();
-        for (index, entry) in (0..).zip(&history) {
-            state.apply(at(index), entry.clone());
-        }
-        let bytes = snapshot_bytes(state.current(), b"");
-        let decoded = snapshot::decode(&*bytes, max_bytes).unwrap().0;
-        state.set_history_limit(HistoryLimit::of_bytes(max_bytes));
-        let changes = |view: &StateView| {
-            let all = KeyRange::prefix(Vec::new());
-            view.changes(view.history_start(), &all, usize::MAX, usize::MAX).unwrap()
-        };
-        prop_assert_eq!(decoded.current().history_start(), state.current().history_start());
-        prop_assert_eq!(changes(decoded.current()), changes(state.current()));
     }
 
     #[test]
@@ -1386,8 +1303,8 @@ proptest! {
 
     #[test]
     fn arbitrary_bytes_are_never_a_snapshot_and_never_panic(bytes in vec(any::<u8>(), 0..200)) {
-        prop_assert!(snapshot::decode(&*bytes, u64::MAX).is_err());
-        let with_head = [&b"BITASNAP\x01\x00"[..], &bytes].concat();
-        prop_assert!(snapshot::decode(&*with_head, u64::MAX).is_err());
+        prop_assert!(snapshot::decode(&*bytes, in_turn).is_err());
+        let with_head = [&b"BITACKPT\x0a\x00"[..], &bytes].concat();
+        prop_assert!(snapshot::decode(&*with_head, in_turn).is_err());
     }
 }

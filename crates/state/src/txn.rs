@@ -3,7 +3,7 @@
 //! While a transaction runs, all other requests wait. So the number of keys and bytes that it reads
 //! is limited. All nodes have the same limits, because all nodes must get the same outcome.
 
-use bitacora_types::{Index, Key, KeyEntry, LeaseId, Value};
+use bitacora_types::{Content, Index, IndexEntry, Key, KeyEntry, LeaseId, Value};
 
 use super::changes::ChangeSource;
 use super::kv::StateView;
@@ -11,21 +11,32 @@ use super::leases::Lease;
 use crate::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnOp, TxnOpResult, TxnResult,
 };
-use crate::{BYTES_PER_COST_UNIT, Owner};
+use crate::{Load, Owner, ReadError, Values};
 
 /// Maximum number of keys that a transaction lists.
 const KEYS_MAX: usize = 10_000;
 /// Maximum number of keys that a transaction deletes by ranges and by revoking leases.
 const DELETED_MAX: usize = if cfg!(test) { 12_000 } else { 250_000 };
-/// Maximum number of keys that the conditions of a transaction compare. A long value counts once
-/// more for each [`BYTES_PER_COST_UNIT`].
-const COMPARED_MAX: usize = DELETED_MAX;
+/// Maximum number of keys that the conditions of a transaction compare. A large value counts more:
+/// see [`Condition::cost`].
+pub(super) const COMPARED_MAX: usize = DELETED_MAX;
 /// Maximum number of bytes that a transaction returns or copies.
 const READ_MAX_BYTES: usize = 2 << 20;
 /// Maximum length of a number with white space around it.
 const NUMBER_MAX_BYTES: usize = 64;
 /// Counted for each key in a result, besides its key and its value.
 const ITEM_OVERHEAD_BYTES: usize = 100;
+
+/// Why a transaction has ended early.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TxnAbort {
+    /// Its outcome, on every node.
+    #[error(transparent)]
+    Failed(#[from] TxnError),
+    /// This node does not know its outcome yet.
+    #[error(transparent)]
+    Unreadable(#[from] ReadError),
+}
 
 /// Executes a transaction. `before` is a copy of `state`. After an error, `state` has changed in
 /// part and must be thrown away.
@@ -34,7 +45,7 @@ pub(super) fn execute(
     before: &StateView,
     source: ChangeSource,
     txn: &Txn,
-) -> Result<TxnResult, TxnError> {
+) -> Result<TxnResult, TxnAbort> {
     let (keys_left, deleted_left, bytes_left) = (KEYS_MAX, DELETED_MAX, READ_MAX_BYTES);
     let compared_left = COMPARED_MAX as u64;
     Executor { state, before, source, keys_left, deleted_left, compared_left, bytes_left }
@@ -46,7 +57,7 @@ impl StateView {
     ///
     /// # Errors
     /// Returns the error with which the transaction would fail.
-    pub fn dry_run_txn(&self, txn: &Txn) -> Result<TxnResult, TxnError> {
+    pub fn dry_run_txn(&self, txn: &Txn) -> Result<TxnResult, TxnAbort> {
         execute(
             &mut self.clone(),
             self,
@@ -68,7 +79,7 @@ struct Executor<'a> {
 
 impl Executor<'_> {
     /// The conditions are evaluated on `seen`, or else at the current state.
-    fn txn(&mut self, txn: &Txn, seen: Option<&StateView>) -> Result<TxnResult, TxnError> {
+    fn txn(&mut self, txn: &Txn, seen: Option<&StateView>) -> Result<TxnResult, TxnAbort> {
         let mut succeeded = true;
         for condition in &txn.conditions {
             succeeded = succeeded && self.holds(condition, seen)?;
@@ -82,23 +93,23 @@ impl Executor<'_> {
         &mut self,
         condition: &Condition,
         state: Option<&StateView>,
-    ) -> Result<bool, TxnError> {
-        let mut entries = state.unwrap_or(self.state).range(&condition.keys).peekable();
+    ) -> Result<bool, TxnAbort> {
+        let state = state.unwrap_or(self.state);
+        let mut entries = state.range(&condition.keys).peekable();
         if entries.peek().is_none() {
-            return Ok(compare(condition, None));
+            return Ok(compare(condition, None, &state.values)?);
         }
-        let cost = 1 + condition.operand.value_len() as u64 / BYTES_PER_COST_UNIT;
-        for (_, entry) in entries {
-            let left = self.compared_left.checked_sub(cost);
+        for (key, entry) in entries {
+            let left = self.compared_left.checked_sub(condition.cost(entry));
             self.compared_left = left.ok_or(TxnError::TooManyKeys(COMPARED_MAX))?;
-            if !compare(condition, Some(entry)) {
+            if !compare(condition, Some((key, entry)), &state.values)? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    fn op(&mut self, op: &TxnOp) -> Result<TxnOpResult, TxnError> {
+    fn op(&mut self, op: &TxnOp) -> Result<TxnOpResult, TxnAbort> {
         match op {
             TxnOp::Put { key, value, lease } => {
                 lease.map_or(Ok(()), |lease| self.state.leases.check_attach(lease, key))?;
@@ -107,24 +118,23 @@ impl Executor<'_> {
             }
             TxnOp::Update { key, value, lease } => {
                 let Some(entry) = self.state.get(key).cloned() else {
-                    return Err(TxnError::NoSuchKey(key.clone()));
+                    return Err(TxnError::NoSuchKey(key.clone()).into());
                 };
                 if let Some(Some(lease)) = lease {
                     self.state.leases.check_attach(*lease, key)?;
                 }
-                if value.is_none() {
-                    // The new entry gets a copy of the value.
-                    self.charge_bytes(item_bytes(key, &entry))?;
-                }
                 let lease = lease.unwrap_or(entry.metadata().lease);
-                let value = value.clone().unwrap_or_else(|| entry.value().clone());
+                let value = match value {
+                    Some(value) => value.clone(),
+                    None => self.load(key, &entry)?.value().clone(),
+                };
                 self.state.set(self.source, key, value, lease);
                 Ok(TxnOpResult::Put { created: false })
             }
             TxnOp::Compact { before } => {
                 let is_new = *before > self.state.compacted_index && *before <= self.source.index;
                 if !is_new {
-                    return Err(TxnError::InvalidCompactionIndex(*before));
+                    return Err(TxnError::InvalidCompactionIndex(*before).into());
                 }
                 self.state.compacted_index = *before;
                 Ok(TxnOpResult::Compacted)
@@ -133,17 +143,17 @@ impl Executor<'_> {
                 let lease =
                     lease.unwrap_or_else(|| self.state.leases.next_free_id(self.source.index));
                 let is_new = self.state.leases.grant(lease, Lease::new(self.source, *ttl_ms));
-                is_new.then_some(TxnOpResult::Granted { lease }).ok_or(TxnError::LeaseExists(lease))
+                is_new.then_some(()).ok_or(TxnError::LeaseExists(lease))?;
+                Ok(TxnOpResult::Granted { lease })
             }
-            TxnOp::Revoke { lease, granted } => self.revoke(*lease, *granted),
-            TxnOp::Add { key, amount } => self.add(key, *amount),
-            TxnOp::Delete { keys } => self.delete(keys),
+            TxnOp::Revoke { lease, granted } => Ok(self.revoke(*lease, *granted)?),
+            TxnOp::Add { key, amount } => Ok(self.add(key, *amount)?),
+            TxnOp::Delete { keys } => Ok(self.delete(keys)?),
             TxnOp::Get { key } => {
                 let Some(entry) = self.state.get(key).cloned() else {
                     return Ok(TxnOpResult::Got(None));
                 };
-                self.charge_bytes(item_bytes(key, &entry))?;
-                Ok(TxnOpResult::Got(Some((key.clone(), entry))))
+                Ok(TxnOpResult::Got(Some((key.clone(), self.load(key, &entry)?))))
             }
             TxnOp::List { keys, limit } => self.list(keys, *limit),
             TxnOp::Scan { keys } => Ok(TxnOpResult::Scanned(self.state.snapshot(keys.clone()))),
@@ -152,13 +162,18 @@ impl Executor<'_> {
         }
     }
 
+    fn load(&mut self, key: &Key, entry: &IndexEntry) -> Result<KeyEntry, TxnAbort> {
+        self.charge_bytes(item_bytes(key, entry.stored_len()))?;
+        Ok(self.state.values.load(key, entry)?)
+    }
+
     fn add(&mut self, key: &Key, amount: i64) -> Result<TxnOpResult, TxnError> {
         let not_a_number = || TxnError::NotANumber(key.clone());
         let entry = self.state.get(key);
-        let before = entry.map_or(Some(0), |entry| parse_integer(entry.value()));
+        let before = entry.map_or(Some(0), parse_integer);
         let value = before.ok_or_else(not_a_number)?.checked_add(amount);
         let value = value.ok_or_else(|| TxnError::Overflow(key.clone()))?;
-        let content_type = entry.map_or("", |entry| entry.value().content_type());
+        let content_type = entry.and_then(inline_value).map_or("", Value::content_type);
         let stored = Value::with_content_type(value.to_string(), content_type);
         let lease = entry.and_then(|entry| entry.metadata().lease);
         self.state.set(self.source, key, stored.map_err(|_| not_a_number())?, lease);
@@ -196,15 +211,17 @@ impl Executor<'_> {
         Ok(keys.len() as u64)
     }
 
-    fn list(&mut self, keys: &KeyRange, limit: u32) -> Result<TxnOpResult, TxnError> {
+    fn list(&mut self, keys: &KeyRange, limit: u32) -> Result<TxnOpResult, TxnAbort> {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
         let needed = limit.saturating_add(1).min(self.scan_limit());
         let found = self.state.range(keys).take(needed);
         let mut items: Vec<_> = found.map(|(key, entry)| (key.clone(), entry.clone())).collect();
         let next = if items.len() > limit { items.pop().map(|(key, _)| key) } else { None };
         self.charge_keys(items.len())?;
-        self.charge_bytes(items.iter().map(|(key, entry)| item_bytes(key, entry)).sum())?;
-        Ok(TxnOpResult::Listed { items, next })
+        self.charge_bytes(
+            items.iter().map(|(key, entry)| item_bytes(key, entry.stored_len())).sum(),
+        )?;
+        Ok(TxnOpResult::Listed { items: items.load(&self.state.values)?, next })
     }
 
     /// One more than the remaining key budget.
@@ -227,11 +244,11 @@ impl Executor<'_> {
 impl TxnResult {
     /// The memory of the keys and values that it returns, roughly.
     pub fn estimated_bytes(&self) -> usize {
+        let item =
+            |(key, entry): &(Key, KeyEntry)| item_bytes(key, entry.value().stored_bytes().len());
         let bytes = |result: &TxnOpResult| match result {
-            TxnOpResult::Got(Some((key, entry))) => item_bytes(key, entry),
-            TxnOpResult::Listed { items, .. } => {
-                items.iter().map(|it| item_bytes(&it.0, &it.1)).sum()
-            }
+            TxnOpResult::Got(Some(found)) => item(found),
+            TxnOpResult::Listed { items, .. } => items.iter().map(item).sum(),
             TxnOpResult::Txn(nested) => nested.estimated_bytes(),
             _ => 0,
         };
@@ -239,41 +256,52 @@ impl TxnResult {
     }
 }
 
-fn item_bytes(key: &Key, entry: &KeyEntry) -> usize {
-    let bytes = key.as_bytes().len().saturating_add(entry.value().stored_bytes().len());
-    bytes.saturating_add(ITEM_OVERHEAD_BYTES)
+fn item_bytes(key: &Key, stored_len: usize) -> usize {
+    key.as_bytes().len() + stored_len + ITEM_OVERHEAD_BYTES
 }
 
-fn compare(condition: &Condition, entry: Option<&KeyEntry>) -> bool {
+fn compare(
+    condition: &Condition,
+    entry: Option<(&Key, &IndexEntry)>,
+    values: &Values,
+) -> Result<bool, ReadError> {
     // The ids of leases have etcd's order.
     let signed = |one: u64, other: u64| one.cast_signed().cmp(&other.cast_signed());
     let found = match (&condition.operand, entry) {
-        (Operand::Value(_), None) => return false,
-        (Operand::Value(wanted), Some(entry)) => entry.value().as_bytes().cmp(wanted.as_bytes()),
+        (Operand::Value(_), None) => return Ok(false),
+        (Operand::Value(wanted), Some((key, entry))) if condition.needs_value(entry) => {
+            values.load(key, entry)?.value().as_bytes().cmp(wanted.as_bytes())
+        }
+        (Operand::Value(_), Some(_)) => return Ok(condition.relation == Relation::NotEqual),
         (Operand::Number(Field::Lease, wanted), None) => signed(0, *wanted),
         (Operand::Number(_, wanted), None) => 0.cmp(wanted),
         (Operand::Integer(wanted), None) => 0.cmp(wanted),
-        (Operand::Integer(wanted), Some(entry)) => match parse_integer(entry.value()) {
+        (Operand::Integer(wanted), Some((_, entry))) => match parse_integer(entry) {
             Some(found) => found.cmp(wanted),
-            None => return false,
+            None => return Ok(false),
         },
-        (Operand::Number(field, wanted), Some(entry)) => match field {
+        (Operand::Number(field, wanted), Some((_, entry))) => match field {
             Field::Version => entry.metadata().version.cmp(wanted),
             Field::CreateIndex => entry.metadata().create_index.get().cmp(wanted),
             Field::ModifyIndex => entry.metadata().modify_index.get().cmp(wanted),
             Field::Lease => signed(entry.metadata().lease.map_or(0, LeaseId::get), *wanted),
         },
     };
-    match condition.relation {
+    Ok(match condition.relation {
         Relation::Equal => found.is_eq(),
         Relation::NotEqual => found.is_ne(),
         Relation::Less => found.is_lt(),
         Relation::Greater => found.is_gt(),
-    }
+    })
+}
+
+fn inline_value(entry: &IndexEntry) -> Option<&Value> {
+    if let Content::Inline(entry) = entry.content() { Some(entry.value()) } else { None }
 }
 
 /// Parses a value as an integer. A long value is not parsed, to bound the time of a transaction.
-fn parse_integer(value: &Value) -> Option<i64> {
-    let text = Some(value.as_bytes()).filter(|bytes| bytes.len() <= NUMBER_MAX_BYTES)?;
+fn parse_integer(entry: &IndexEntry) -> Option<i64> {
+    let text =
+        Some(inline_value(entry)?.as_bytes()).filter(|bytes| bytes.len() <= NUMBER_MAX_BYTES)?;
     std::str::from_utf8(text.trim_ascii()).ok()?.parse().ok()
 }

@@ -12,7 +12,7 @@ use super::exposition::{self, Format};
 use super::metrics::{
     ADMISSION_SHED, AdmissionMetrics, ApiMetrics, BUILD_INFO, CLUSTER_INFO, FaultMetrics,
     FollowerMetrics, Label as _, METRICS, MachineMetrics, OutputMetrics, PeerMetrics, RaftMetrics,
-    Resource, StateMetrics, WalMetrics,
+    Resource, StateMetrics, WRITTEN, WalMetrics,
 };
 use super::recorder::{Counter, Gauge, Recorder, Series};
 use super::vitals::Vitals;
@@ -79,12 +79,18 @@ impl Metrics {
         for resource in Resource::ALL {
             metrics.add_shed(*resource, "anonymous", 0);
         }
+        metrics.written_bytes("other").add(0);
         metrics
     }
 
     /// Counts a request that was refused, or a connection that was closed, at a tenant's expense.
     pub fn count_shed(&self, resource: Resource, tenant: &str) {
         self.add_shed(resource, tenant, 1);
+    }
+
+    /// The series of a tenant's writes. The caller limits their number.
+    pub fn written_bytes(&self, tenant: &str) -> Counter {
+        Counter::new(&self.recorder, &WRITTEN, &[("tenant", tenant)])
     }
 
     fn add_shed(&self, resource: Resource, tenant: &str, amount: u64) {

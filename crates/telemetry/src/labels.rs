@@ -61,7 +61,8 @@ label! { /// The role of a member.
 "role" MemberRole { Voter = "voter", Learner = "learner", } }
 label! { /// A group of files of a node.
 "component" StorageComponent {
-    Log = "log", Snapshots = "snapshots", Quarantine = "quarantine",
+    Log = "log", Checkpoint = "checkpoint", Values = "values", History = "history",
+        Quarantine = "quarantine",
 } }
 label! { /// An option that names a file with certificates.
 "option" CertificateOption { TlsCert = "tls_cert", ClientCa = "client_ca", } }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 pub use self::metrics::{FaultMetrics, PeerMetrics};
 pub use context::{Exemplar, TraceContext};
 pub use handles::{Metrics, revision};
-pub use recorder::GaugeGuard;
+pub use recorder::{Counter, GaugeGuard};
 pub use traces::{Span, Traces};
 
 /// What a node records about itself. Clones share state.

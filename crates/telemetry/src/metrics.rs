@@ -91,6 +91,8 @@ table! {
             "Requests refused or delayed, and connections closed, because a tenant exceeded its \
              share of `memory`, `sockets`, `work` or `scans`. `tenant` is `token:NAME`, \
              `address:IP` or `anonymous`; after 256 series, `other`.";
+        WRITTEN: Counter ["tenant"] = "bitacora_written_bytes_total"
+            "Bytes of the writes that this node has committed as the leader. `tenant` is as above.";
         CLUSTER_INFO: Gauge ["cluster_id" "node_id"] = "bitacora_cluster_info"
             "Always 1. The labels are the cluster id and the name of this node. Missing until the \
              node belongs to a cluster.";
@@ -281,12 +283,27 @@ table! {
         key_value_bytes: Gauge [] = "bitacora_key_value_bytes"
             "Total size of all keys and values.";
         size: Gauge [] = "bitacora_state_size_bytes"
-            "Size of the state: keys and values, and 192 bytes more for each key and lease.";
+            "Memory of the index: keys, values of up to 256 bytes, and 192 bytes more for each key \
+             and lease.";
         max: Gauge [] = "bitacora_state_max_bytes"
             "The limit of this size: a quarter of `memory_max_bytes`. At the limit, the leader \
              refuses writes.";
         history_size: Gauge [] = "bitacora_history_size_bytes"
-            "Memory of the history: its changes, and the values that they have replaced.";
+            "Size of the history on disk: its tables, and the large values that its changes have \
+             replaced, without compression.";
+        history_full: Gauge [] = "bitacora_history_full"
+            "1 if `history_max_bytes` or the free disk space limits the history, and not its age; \
+             otherwise 0.";
+        damaged_tables: Gauge [] = "bitacora_damaged_tables"
+            "Files of values or history that are damaged and not repaired yet.";
+        apply_blocked: Gauge [] = "bitacora_apply_blocked"
+            "1 while the next entry needs a damaged value, or disk space for a flush; otherwise 0.";
+        cache_size: Gauge [] = "bitacora_value_cache_size_bytes"
+            "Memory of the cache of large values and table indexes.";
+        cache_misses: Counter [] = "bitacora_value_cache_misses_total"
+            "Large values that were read from a file.";
+        flush_duration: Histogram(Long) [] = "bitacora_flush_duration_seconds"
+            "Time to write new values and changes to tables.";
         diverged: Gauge [] = "bitacora_state_diverged"
             "1 if this node's state is corrupt, or differs from that of other nodes while no \
              majority confirms it; otherwise 0.";
@@ -298,7 +315,7 @@ table! {
         snapshot_duration: Histogram(Long) [SnapshotOp] = "bitacora_snapshot_duration_seconds"
             "Time to create, send or install a snapshot, also if it failed.";
         snapshot_size: Gauge [] = "bitacora_snapshot_size_bytes"
-            "Size of this node's newest snapshot.";
+            "Size of the checkpoint in this node's newest snapshot.";
         snapshot_timestamp: Gauge [] = "bitacora_snapshot_timestamp_seconds"
             "Unix time at which this node wrote its newest snapshot; 0 if there is none.";
         backup_timestamp: Gauge [] = "bitacora_backup_timestamp_seconds"

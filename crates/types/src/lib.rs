@@ -16,7 +16,7 @@ use std::time::Duration;
 
 pub use self::key::Key;
 pub use self::token::{PREFIXES_MAX, Prefix, PrincipalName, Right, Rights, TokenId, TokenName};
-pub use self::value::{KeyEntry, KeyMetadata, Value};
+pub use self::value::{Content, IndexEntry, KeyEntry, KeyMetadata, Value, ValueRef};
 
 /// Maximum length of a key in bytes.
 pub const KEY_MAX_BYTES: usize = 4096;

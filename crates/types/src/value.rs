@@ -1,4 +1,4 @@
-//! The types [`Value`] and [`KeyEntry`].
+//! The types [`Value`], [`KeyEntry`] and [`IndexEntry`].
 //!
 //! A state has millions of entries. The nodes of its map are about 60 % full, so each byte of an
 //! item takes almost two bytes of memory. For this reason, an entry is only a pointer to a buffer.
@@ -8,25 +8,27 @@
 use std::fmt;
 use std::sync::LazyLock;
 
-use bytes::Bytes;
+use bytes::{Buf, BufMut, Bytes};
 use triomphe::{Arc, ThinArc};
 
 use super::{Index, LeaseId, VALUE_MAX_BYTES, ValidationError};
 
 /// The highest version that fits into a [`Header`]. No key is set as often.
-const VERSION_MAX: u64 = (1 << 56) - 1;
+const VERSION_MAX: u64 = (1 << 48) - 1;
 
 /// All empty values without a content type share this buffer.
 static EMPTY: LazyLock<Value> =
     LazyLock::new(|| Value(ThinArc::from_header_and_slice(Header::default(), &[])));
 
-/// What a buffer has before the value. Only a [`KeyEntry`] uses the metadata and the digest.
+/// What a buffer has before the value. Only entries use the metadata and the digest.
 #[derive(Clone, Copy, Default)]
 struct Header {
     create_index: Index,
     modify_index: Index,
-    /// Little endian. It shares eight bytes with `content_type_len`.
-    version: [u8; 7],
+    /// Little endian. It shares eight bytes with the next two fields.
+    version: [u8; 6],
+    /// The buffer has a [`ValueRef`] instead of a value.
+    is_reference: bool,
     content_type_len: u8,
     lease: Option<LeaseId>,
     /// Little endian. A `u128` would need padding.
@@ -161,7 +163,7 @@ pub struct KeyMetadata {
     pub create_index: Index,
     /// The index of the last change.
     pub modify_index: Index,
-    /// How many entries have set the key since it was created. Starts at 1. At most 2^56-1.
+    /// How many entries have set the key since it was created. Starts at 1. At most 2^48-1.
     pub version: u64,
     /// The key is removed when this lease ends.
     pub lease: Option<LeaseId>,
@@ -175,20 +177,9 @@ impl KeyEntry {
     /// Writes the metadata into the buffer of the value, or into a copy if the buffer is shared.
     pub fn new(mut value: Value, metadata: KeyMetadata) -> Self {
         let KeyMetadata { create_index, modify_index, version, lease } = metadata;
-        let [version @ .., _] = version.min(VERSION_MAX).to_le_bytes();
+        let [version @ .., _, _] = version.min(VERSION_MAX).to_le_bytes();
         value.set_header(Header { create_index, modify_index, version, lease, ..value.header() });
         Self(value)
-    }
-
-    /// Keeps a digest of the entry in its buffer. Without it, a key could only be removed after its
-    /// whole value was hashed again. Copies the buffer if it is shared.
-    pub fn set_digest(&mut self, digest: u128) {
-        self.0.set_header(Header { digest: digest.to_le_bytes(), ..self.0.header() });
-    }
-
-    /// The stored digest; 0 if none was set.
-    pub fn digest(&self) -> u128 {
-        u128::from_le_bytes(self.0.header().digest)
     }
 
     /// The value. Its clones share the buffer.
@@ -199,7 +190,7 @@ impl KeyEntry {
     pub fn metadata(&self) -> KeyMetadata {
         let Header { create_index, modify_index, version: low, lease, .. } = self.0.header();
         let mut version = [0; 8];
-        version[..7].copy_from_slice(&low);
+        version[..6].copy_from_slice(&low);
         KeyMetadata { create_index, modify_index, version: u64::from_le_bytes(version), lease }
     }
 }
@@ -215,6 +206,115 @@ impl Eq for KeyEntry {}
 impl fmt::Debug for KeyEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Entry").field(&self.metadata()).field(self.value()).finish()
+    }
+}
+
+/// Names a value that is stored outside of the index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ValueRef {
+    /// How many such values the state had before this one.
+    pub id: u64,
+    /// The XXH3-64 of [`Value::stored_bytes`].
+    pub hash: u64,
+    pub value_len: u32,
+    pub content_type_len: u8,
+}
+
+/// What an [`IndexEntry`] has of its value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Content<'a> {
+    Inline(&'a KeyEntry),
+    Reference(ValueRef),
+}
+
+/// The metadata of one key, with its value or a reference to it. Cloning is cheap.
+#[derive(Clone)]
+pub struct IndexEntry(KeyEntry);
+
+impl IndexEntry {
+    /// An entry that has its value.
+    pub fn inline(value: Value, metadata: KeyMetadata) -> Self {
+        Self(KeyEntry::new(value, metadata))
+    }
+
+    /// An entry whose value is stored elsewhere.
+    pub fn referring_to(value: ValueRef, metadata: KeyMetadata) -> Self {
+        let mut bytes = [0; 21];
+        let mut out = bytes.as_mut_slice();
+        out.put_u64_le(value.id);
+        // The digest omits the id, which a restore changes. A flipped bit must still change it.
+        out.put_u64_le(value.hash ^ value.id);
+        out.put_u32_le(value.value_len);
+        out.put_u8(value.content_type_len);
+        let header = Header { is_reference: true, ..Header::default() };
+        Self(KeyEntry::new(Value(ThinArc::from_header_and_slice(header, &bytes)), metadata))
+    }
+
+    pub fn content(&self) -> Content<'_> {
+        self.reference().map_or(Content::Inline(&self.0), Content::Reference)
+    }
+
+    /// `None` if the entry has its value.
+    pub fn reference(&self) -> Option<ValueRef> {
+        let buffer = self.0.value();
+        let mut bytes = buffer.header().is_reference.then(|| buffer.stored_bytes())?;
+        let id = bytes.try_get_u64_le().ok()?;
+        Some(ValueRef {
+            id,
+            hash: bytes.try_get_u64_le().ok()? ^ id,
+            value_len: bytes.try_get_u32_le().ok()?,
+            content_type_len: bytes.try_get_u8().ok()?,
+        })
+    }
+
+    pub fn metadata(&self) -> KeyMetadata {
+        self.0.metadata()
+    }
+
+    /// The length of [`Value::as_bytes`].
+    pub fn value_len(&self) -> usize {
+        self.reference().map_or(self.0.value().as_bytes().len(), |it| it.value_len as usize)
+    }
+
+    /// The length of [`Value::stored_bytes`].
+    pub fn stored_len(&self) -> usize {
+        let length = |it: ValueRef| it.value_len as usize + usize::from(it.content_type_len);
+        self.reference().map_or(self.memory_len(), length)
+    }
+
+    /// The bytes of the value or of the reference in memory.
+    pub fn memory_len(&self) -> usize {
+        self.0.value().stored_bytes().len()
+    }
+
+    /// Keeps a digest of the entry in its buffer. Copies the buffer if it is shared.
+    pub fn set_digest(&mut self, digest: u128) {
+        let KeyEntry(buffer) = &mut self.0;
+        buffer.set_header(Header { digest: digest.to_le_bytes(), ..buffer.header() });
+    }
+
+    /// The stored digest; 0 if none was set.
+    pub fn digest(&self) -> u128 {
+        u128::from_le_bytes(self.0.value().header().digest)
+    }
+}
+
+impl PartialEq for IndexEntry {
+    fn eq(&self, other: &Self) -> bool {
+        self.metadata() == other.metadata() && self.content() == other.content()
+    }
+}
+
+impl Eq for IndexEntry {}
+
+impl fmt::Debug for IndexEntry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.content() {
+            Content::Inline(entry) => entry.fmt(f),
+            Content::Reference(it) => {
+                f.debug_tuple("Entry").field(&self.metadata()).field(&it).finish()
+            }
+        }
     }
 }
 

@@ -23,7 +23,7 @@ options:
   BITACORA_LOG_LEVEL: info
 
 # Set no CPU limit: a throttled leader looks like a failed one. A node sizes itself by the memory
-# limit: keys and values may take a quarter of it (docs/reference/limits.md).
+# limit: the index of keys may take a quarter of it (docs/reference/limits.md).
 resources:
   requests:
     cpu: 250m

@@ -113,6 +113,39 @@ tests:
         expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="BitacoraStateNearlyFull",severity="warning",instance="node1"}', value: 1}]
 
+  - name: damage that stays, blocked applying, and damage that is repaired
+    interval: 15s
+    input_series:
+      - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
+      - {series: 'bitacora_damaged_tables{job="bitacora",cluster="c",instance="node1"}', values: 0x20 1x20}
+      - {series: 'bitacora_apply_blocked{job="bitacora",cluster="c",instance="node1"}', values: 0x40}
+      - {series: 'bitacora_damaged_tables{job="bitacora",cluster="c",instance="node2"}', values: 0x40}
+      - {series: 'bitacora_apply_blocked{job="bitacora",cluster="c",instance="node2"}', values: 0x20 1x20}
+      - {series: 'bitacora_damaged_tables{job="bitacora",cluster="c",instance="node3"}', values: 0x30 1x2 0x7}
+      - {series: 'bitacora_apply_blocked{job="bitacora",cluster="c",instance="node3"}', values: 0x40}
+    promql_expr_test:
+      - {eval_time: 4m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
+      - eval_time: 8m
+        expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="BitacoraDataDamaged",severity="warning",instance="node1"}', value: 1}
+          - {labels: '{alertname="BitacoraDataDamaged",severity="warning",instance="node2"}', value: 1}
+
+  - name: a history that the disk cuts short, and one that is only new
+    interval: 15s
+    input_series:
+      - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
+      - {series: 'bitacora_history_start_timestamp_seconds{job="bitacora",cluster="c",instance="node1"}', values: 1x40}
+      - {series: 'bitacora_history_full{job="bitacora",cluster="c",instance="node1"}', values: 0x20 1x20}
+      - {series: 'bitacora_history_start_timestamp_seconds{job="bitacora",cluster="c",instance="node2"}', values: 1x40}
+      - {series: 'bitacora_history_full{job="bitacora",cluster="c",instance="node2"}', values: 0x40}
+    promql_expr_test:
+      - {eval_time: 4m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
+      - eval_time: 8m
+        expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="BitacoraHistoryShort",severity="warning",instance="node1"}', value: 1}
+
   - name: memory that stays high, and a short peak
     interval: 15s
     input_series:

@@ -233,6 +233,7 @@ impl From<StoreError> for ApiError {
             | StoreError::Lagging { .. }
             | StoreError::Diverged
             | StoreError::Disputed
+            | StoreError::Damaged(_)
             | StoreError::Stale { .. }
             | StoreError::KeyNotFound
             | StoreError::StateFull { .. }

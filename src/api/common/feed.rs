@@ -3,7 +3,6 @@
 //! A stream periodically reports its staleness, and ends with an error when its node has been
 //! partitioned for too long. Otherwise a client would assume that there is nothing new.
 
-use std::convert::Infallible;
 use std::ops::Range;
 use std::pin::{Pin, pin};
 use std::time::Duration;
@@ -14,10 +13,11 @@ use axum::response::{IntoResponse, Response};
 use bitacora_admission::Budget;
 use bitacora_os::lock;
 use bitacora_tasks::StopToken;
-use bitacora_types::{Index, whole_ms};
+use bitacora_types::{Index, IndexEntry, whole_ms};
 use bytes::Bytes;
 use futures_util::future::poll_immediate;
-use futures_util::{StreamExt, stream};
+use futures_util::stream::BoxStream;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use tokio::time::{Instant, Sleep};
@@ -36,8 +36,12 @@ const BOOKMARK_INTERVAL: Duration = Duration::from_secs(5);
 const CACHED_FEEDS_MAX: usize = 16;
 const CACHED_CHUNK_MAX_BYTES: usize = 512 << 10;
 
-/// Output that is produced lazily as the client reads it.
-pub(crate) type Chunks = Box<dyn Iterator<Item = Bytes> + Send>;
+/// A stream loads at most this many bytes of values at a time.
+const LOADED_MAX_BYTES: usize = 4 << 20;
+
+/// Output that is produced lazily as the client reads it. An error after the first chunk may be
+/// within a message, so it breaks the stream.
+pub(crate) type Chunks = BoxStream<'static, Result<Bytes, StoreError>>;
 
 /// Produces the output for the subscriptions of a stream.
 pub(crate) trait Feed: Send + 'static {
@@ -103,13 +107,13 @@ pub(crate) trait Feed: Send + 'static {
     fn error_frame(&self, error: StoreError) -> Frame<Bytes>;
 }
 
-/// Streams the first chunks, then what `feed` makes of the subscriptions. Ends when the node's
+/// Streams the first chunk, then what `feed` makes of the subscriptions. Ends when the node's
 /// data is too stale or the token becomes invalid.
 pub(crate) fn stream_response(
     app: &App,
     budget: Budget,
     feed: impl Feed,
-    (mut first, subscriber): (Chunks, Subscriber),
+    (first, subscriber): (Option<Bytes>, Subscriber),
     (max_staleness, access): (Duration, Access),
 ) -> Response {
     let content_type = feed.content_type();
@@ -117,7 +121,7 @@ pub(crate) fn stream_response(
     let last_bookmark = feed.has_grace_period().then_some(started);
     let gauge = app.metrics.api.log_tails.increment_scoped();
     // The client may never read it.
-    let first: Chunks = Box::new(first.next().map(|it| budget.hold(it)).into_iter().chain(first));
+    let first = stream::iter(first.map(|it| Ok(Frame::data(budget.hold(it)))));
     let tail = FeedStream {
         feed,
         app: app.clone(),
@@ -132,11 +136,10 @@ pub(crate) fn stream_response(
         next_check: Box::pin(tokio::time::sleep_until(started)),
     };
     let rest = stream::unfold(Some(Box::new(tail)), async |tail| tail?.next_frames().await);
-    let first = stream::once(std::future::ready(into_frames(first)));
-    let frames = first.chain(rest).flat_map(stream::iter).map(move |frame| {
+    let frames = first.chain(rest.flatten()).map(move |frame| {
         // Counts the stream until the client disconnects.
         let _gauge = &gauge;
-        Ok::<_, Infallible>(frame)
+        frame
     });
     with_headers(Body::new(StreamBody::new(frames)), content_type)
 }
@@ -151,16 +154,21 @@ pub(crate) fn with_headers(body: Body, content_type: HeaderValue) -> Response {
     response
 }
 
-/// Charges changes until the chunks that are built from them have been sent. The history may evict
-/// their values meanwhile.
+/// Charges changes until the chunks that are built from them have been sent.
 pub(crate) fn hold_changes(
     budget: &Budget,
     changes: &[KeyChange],
 ) -> impl FnOnce(Chunks) -> Chunks + use<> {
-    let bytes = |it: &KeyChange| size_of::<KeyChange>() + it.content_bytes();
-    let permit = budget.overdraw(changes.iter().map(bytes).sum());
+    let entries = |it: &KeyChange| {
+        size_of::<KeyChange>()
+            + it.key.as_bytes().len()
+            + it.entries().map(IndexEntry::memory_len).sum::<usize>()
+    };
+    let values = changes.iter().flat_map(KeyChange::entries).filter(|it| it.reference().is_some());
+    let loaded = values.map(IndexEntry::stored_len).sum::<usize>().min(LOADED_MAX_BYTES);
+    let permit = budget.overdraw(changes.iter().map(entries).sum::<usize>() + loaded);
     move |chunks| {
-        Box::new(chunks.inspect(move |_| {
+        Box::pin(chunks.inspect(move |_| {
             let _permit = &permit;
         }))
     }
@@ -265,7 +273,7 @@ impl<F: Feed> FeedStream<F> {
     }
 
     fn error_frames(&self, error: StoreError) -> Frames {
-        Box::new(std::iter::once(self.feed.error_frame(error)))
+        stream::iter([Ok(self.feed.error_frame(error))]).boxed()
     }
 
     fn due_bookmark(&mut self, age: Option<Duration>) -> Option<Bytes> {
@@ -284,7 +292,7 @@ impl<F: Feed> FeedStream<F> {
         self.budget.wait_for_memory().await?;
         let mut chunks = no_chunks();
         if self.feed.has_request(&self.subscriber) {
-            chunks = Box::new(self.feed.respond(&mut self.subscriber).await?.into_iter());
+            chunks = ready_chunks(self.feed.respond(&mut self.subscriber).await?).boxed();
         } else if let Some((id, from)) = self.subscriber.take_ready() {
             let end = self.app.store.next_index();
             let next;
@@ -297,12 +305,12 @@ impl<F: Feed> FeedStream<F> {
                 self.pause = self.subscriber.read_interval(id);
             }
         }
-        let first = chunks.next();
+        let first = chunks.try_next().await?;
         if first.is_none() {
             // Without output, nothing else would yield.
             tokio::task::yield_now().await;
         }
-        Ok(Box::new(first.into_iter().chain(chunks)))
+        Ok(ready_chunks(first).chain(chunks).boxed())
     }
 
     /// Reads the first of these applied entries, or takes them from the cache.
@@ -322,12 +330,13 @@ impl<F: Feed> FeedStream<F> {
         }
         let is_cacheable = name.is_some();
         let (mut chunks, next) = self.feed.read(id, from).await?;
-        let first = chunks.next();
+        let first = chunks.try_next().await?;
         let is_small = first.as_ref().is_some_and(|it| it.len() <= CACHED_CHUNK_MAX_BYTES);
         // A chunk without progress would match for ever.
         let name =
             self.feed.cache_key(id).filter(|_| is_cacheable && is_small && next > Some(from));
-        let second = name.and_then(|_| chunks.next()).map(|it| self.budget.hold(it));
+        let second = if name.is_some() { chunks.try_next().await? } else { None };
+        let second = second.map(|it| self.budget.hold(it));
         if let (Some(name), Some(next), Some(first), None) = (name, next, &first, &second) {
             let mut newest = lock(cache);
             if newest.len() >= CACHED_FEEDS_MAX {
@@ -336,23 +345,29 @@ impl<F: Feed> FeedStream<F> {
             let (is_full, bytes) = (next < end, first.clone());
             newest.insert(name.to_owned(), CachedChunk { id, from, next, is_full, bytes });
         }
-        Ok((Box::new(first.into_iter().chain(second).chain(chunks)), next))
+        Ok((ready_chunks(first.into_iter().chain(second)).chain(chunks).boxed(), next))
     }
 }
 
 /// What a client gets: text, and perhaps a status at the end.
-type Frames = Box<dyn Iterator<Item = Frame<Bytes>> + Send>;
+type Frames = BoxStream<'static, Result<Frame<Bytes>, StoreError>>;
 
 fn into_frames(chunks: Chunks) -> Frames {
-    Box::new(chunks.map(Frame::data))
+    chunks.map_ok(Frame::data).boxed()
+}
+
+fn ready_chunks(
+    chunks: impl IntoIterator<Item = Bytes>,
+) -> impl Stream<Item = Result<Bytes, StoreError>> {
+    stream::iter(chunks).map(Ok)
 }
 
 /// No output.
 pub(crate) fn no_chunks() -> Chunks {
-    Box::new(std::iter::empty())
+    stream::empty().boxed()
 }
 
 /// A text in one chunk.
 pub(crate) fn single_chunk(text: impl Into<Bytes>) -> Chunks {
-    Box::new(std::iter::once(text.into()))
+    ready_chunks([text.into()]).boxed()
 }

@@ -23,15 +23,20 @@ pub(crate) fn with_value(item: Item, stored: Option<&Value>) -> Item {
     Item { value, value_base64, content_type, ..item }
 }
 
-/// A key with its metadata, and its value unless `keys_only`.
-pub(crate) fn item(key: &Key, entry: &KeyEntry, keys_only: bool) -> Item {
-    let KeyMetadata { create_index, modify_index, version, lease } = entry.metadata();
+/// A key with its metadata and its value.
+pub(crate) fn item(key: &Key, entry: &KeyEntry) -> Item {
+    with_value(metadata_item(key, entry.metadata()), Some(entry.value()))
+}
+
+/// A key with its metadata.
+pub(crate) fn metadata_item(key: &Key, metadata: KeyMetadata) -> Item {
+    let KeyMetadata { create_index, modify_index, version, lease } = metadata;
     Item {
         create_index: Some(create_index.get()),
         modify_index: Some(modify_index.get()),
         version: Some(version),
         lease: lease.map(|lease| lease.to_string()),
-        ..with_value(key_item(key.as_bytes()), (!keys_only).then(|| entry.value()))
+        ..key_item(key.as_bytes())
     }
 }
 

@@ -1,15 +1,14 @@
 //! The path of a read in both APIs: the read barrier, long reads, metrics and freshness headers.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-use bitacora_admission::{Budget, Exhausted, WorkPermit};
+use bitacora_admission::Budget;
 use bitacora_telemetry::TraceContext;
 use bitacora_telemetry::metrics::{ReadConsistency, ReadResult};
 use bitacora_types::whole_ms;
 use bytes::Bytes;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::auth::access::Access;
 use super::error::ApiError;
@@ -47,52 +46,22 @@ pub(crate) async fn read_or_forward<T>(
     forward::serve_or_forward(app, request, serve).await
 }
 
-/// Runs a long read outside of the runtime's thread, a few at a time for each tenant. `read` should
-/// take its view itself: while it waits, a view would keep old versions of keys in memory.
-pub(crate) async fn run_blocking<T: Send + 'static>(
-    app: &App,
-    budget: &Budget,
-    deadline: Instant,
-    read: impl FnOnce(&Store) -> T + Send + 'static,
-) -> Result<T, StoreError> {
-    run_with_permit(app, &Arc::new(budget.acquire_scan(deadline).await?), deadline, read).await
-}
-
-/// Like [`run_blocking`], with a permit from [`Budget::acquire_scan`].
-pub(crate) async fn run_with_permit<T: Send + 'static>(
-    app: &App,
-    permit: &Arc<WorkPermit>,
-    deadline: Instant,
-    read: impl FnOnce(&Store) -> T + Send + 'static,
-) -> Result<T, StoreError> {
-    let (permit, store) = (permit.clone(), app.store.clone());
-    let task = move || {
-        // Kept to the end of the read, also if the client has gone.
-        let _permit = permit;
-        read(&store)
-    };
-    let result = timeout_at(deadline, app.tasks.spawn_blocking("long-read", task)).await;
-    let reason = "there are many keys or changes to scan".to_owned();
-    let result = result.map_err(|_| StoreError::ReadTimeout { reason })?;
-    result.map_err(|failure| StoreError::Internal { reason: failure.to_string() })
-}
-
-/// Like [`run_blocking`] for the text of a response, which is charged from when it exists: its
+/// Like [`Store::run_blocking`] for the text of a response, which is charged from when it exists: its
 /// request may have to wait for its turn. `encode` should reserve memory before it builds the text.
 pub(crate) async fn encode_blocking(
     app: &App,
     budget: &Budget,
     deadline: Instant,
-    encode: impl FnOnce(&Store, &Budget) -> Result<String, Exhausted> + Send + 'static,
+    encode: impl FnOnce(&Store, &Budget) -> Result<String, StoreError> + Send + 'static,
 ) -> Result<Bytes, StoreError> {
     let charged = budget.clone();
     let encode = move |store: &Store| {
         charged.admit()?;
         let text = encode(store, &charged)?;
-        Ok::<_, Exhausted>((charged.acquire(text.len())?, text))
+        Ok::<_, StoreError>((charged.acquire(text.len())?, text))
     };
     // The caller returns it in this turn, and then the server charges it.
-    let (_permit, text) = run_blocking(app, budget, deadline, encode).await??;
+    let (_permit, text) = app.store.run_blocking(budget, deadline, encode).await??;
     Ok(text.into())
 }
 

@@ -77,10 +77,10 @@ fn result(result: &TxnOpResult) -> OperationResult {
         TxnOpResult::Added { value } => OperationResult::Add { value: *value },
         TxnOpResult::Deleted { count } => OperationResult::Delete { deleted: Some(*count) },
         TxnOpResult::Got(found) => OperationResult::Get {
-            item: found.as_ref().map(|(key, entry)| Box::new(item(key, entry, false))),
+            item: found.as_ref().map(|(key, entry)| Box::new(item(key, entry))),
         },
         TxnOpResult::Listed { items, next } => OperationResult::List {
-            items: items.iter().map(|(key, entry)| item(key, entry, false)).collect(),
+            items: items.iter().map(|(key, entry)| item(key, entry)).collect(),
             next_cursor: next.as_ref().map(fields::page_cursor),
         },
         TxnOpResult::Granted { lease } => OperationResult::Grant { lease: lease.to_string() },

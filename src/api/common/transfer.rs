@@ -65,7 +65,7 @@ impl Transfer {
     ) -> impl Stream<Item = io::Result<T>> + Send + 'static {
         let Self { app, access, permit, memory } = self;
         let (sender, mut receiver) = mpsc::channel(BUFFERED_CHUNKS);
-        let retained = RetainedValues::new(app.store.clone(), at);
+        let retained = RetainedValues::new(&app.store, at);
         let deadline = Instant::now() + send_timeout(length);
         let mut sender = ChunkSender { retained, memory, sender, deadline };
         let (metrics, taken_unix_ms) = (app.metrics.clone(), app.store.wall_unix_ms());
@@ -88,11 +88,12 @@ impl Transfer {
 /// Verifies the chunks of a backup while it passes them to `send`. The last one is passed only if
 /// the backup is valid, so that a client never gets a corrupt one in full. Blocks.
 pub(crate) fn send_verified(
-    chunks: impl Iterator<Item = Bytes>,
+    chunks: impl Iterator<Item = io::Result<Bytes>>,
     mut send: impl FnMut(Bytes) -> Option<()>,
 ) -> Option<()> {
     let (mut last, mut is_aborted) = (None, false);
     let verified = verify_chunks(chunks.take_while(|chunk| {
+        let Ok(chunk) = chunk else { return true };
         is_aborted = last.replace(chunk.clone()).is_some_and(|before| send(before).is_none());
         !is_aborted
     }));
@@ -132,7 +133,7 @@ impl<T> ChunkSender<T> {
                 tracing::warn!(
                     event = "backup_aborted",
                     retained_bytes = bytes,
-                    "writes have replaced too many values while a backup was sent; read it faster, \
+                    "writes have replaced too many keys while a backup was sent; read it faster, \
                      or give the node more memory"
                 );
                 return None;

@@ -4,7 +4,8 @@ use std::sync::{Arc, Weak};
 
 use bitacora_admission::{Budget, Permit, WorkPermit};
 use bitacora_state::command::txn::KeySnapshot;
-use bitacora_types::{Index, Key, KeyEntry};
+use bitacora_state::{PinMark, RangeItem, Values, borrowed};
+use bitacora_types::Index;
 use tokio::time::Instant;
 
 use super::errors::{FUTURE_REVISION, TIMED_OUT};
@@ -12,12 +13,12 @@ use super::proto::{RangeRequest, RangeResponse};
 use super::status::Status;
 use super::translate::range::Selection;
 use crate::api::common::error::ApiError;
-use crate::store::{ErrorCode, StateView, Store, StoreError};
+use crate::store::{ErrorCode, ReadError, StateView, Store};
 
 /// Smaller responses are charged only when they are encoded.
 const SMALL_BYTES: usize = 4 << 10;
 /// Maximum size of a protobuf message.
-const MESSAGE_MAX_BYTES: u64 = i32::MAX as u64;
+pub(super) const MESSAGE_MAX_BYTES: u64 = i32::MAX as u64;
 
 /// The memory and the time for building one response.
 pub(super) struct ResponseBudget {
@@ -26,13 +27,13 @@ pub(super) struct ResponseBudget {
     permit: Option<Permit>,
     /// For a read on another thread: gone when nobody waits for its result.
     waiter: Option<Weak<Store>>,
-    /// [`StateView::history_evicted_bytes`] at the start of that read.
-    evicted_bytes: Option<u64>,
+    /// The start of that read.
+    mark: Option<PinMark>,
 }
 
 impl ResponseBudget {
     pub(super) const fn new(budget: Budget) -> Self {
-        Self { budget, estimated_bytes: 0, permit: None, waiter: None, evicted_bytes: None }
+        Self { budget, estimated_bytes: 0, permit: None, waiter: None, mark: None }
     }
 
     /// The estimated size of the response so far.
@@ -54,7 +55,7 @@ impl ResponseBudget {
 
     /// Ends a read on another thread.
     pub(super) fn return_to_runtime(&mut self) {
-        (self.waiter, self.evicted_bytes) = (None, None);
+        (self.waiter, self.mark) = (None, None);
     }
 
     /// Takes the memory that [`Self::read_range`] would take after puts of this size in the range.
@@ -64,9 +65,9 @@ impl ResponseBudget {
         range: &RangeRequest,
         put_bytes: usize,
     ) -> Result<(), Status> {
-        let bytes = self.select(view, range)?.estimated_bytes();
+        let bytes = self.select(view, range, usize::MAX)?.estimated_bytes;
         let put_bytes = if range.count_only { 0 } else { put_bytes };
-        self.add(put_bytes)?;
+        self.add(bytes.saturating_add(put_bytes))?;
         self.reserve(bytes.saturating_add(put_bytes))
     }
 
@@ -76,8 +77,10 @@ impl ResponseBudget {
         keys: &KeySnapshot,
         range: &RangeRequest,
     ) -> Result<RangeResponse, Status> {
-        let selection = self.select_from(keys.iter(), range)?;
-        self.copy(selection)
+        let values = keys.values.clone().with_blocking(self.waiter.is_some());
+        let selection =
+            self.select_from(keys.iter().map(borrowed).map(Ok), &values, range, usize::MAX)?;
+        self.copy(&selection, &values)
     }
 
     /// Reads a range as a part of the response. The caller has checked the client's rights.
@@ -86,61 +89,74 @@ impl ResponseBudget {
         view: &StateView,
         range: &RangeRequest,
     ) -> Result<RangeResponse, Status> {
-        let selection = self.select(view, range)?;
-        self.copy(selection)
+        let selection = self.select(view, range, usize::MAX)?;
+        self.copy(&selection, view.values())
     }
 
-    /// Copies keys into a message, and charges them again: the message and its encoding exist at
+    /// Copies keys into a message, and charges them twice: the message and its encoding exist at
     /// the same time.
-    pub(super) fn copy(&mut self, selection: Selection<'_>) -> Result<RangeResponse, Status> {
-        self.reserve(selection.estimated_bytes())?;
-        Ok(selection.response())
+    pub(super) fn copy(
+        &mut self,
+        selection: &Selection,
+        values: &Values,
+    ) -> Result<RangeResponse, Status> {
+        self.add(selection.estimated_bytes)?;
+        self.reserve(selection.estimated_bytes)?;
+        Ok(selection.response(values)?)
     }
 
-    /// Finds the keys of a range, and charges them once.
-    pub(super) fn select<'a>(
+    /// Finds the keys of a range. See [`RangeRequest::select`] for `keep_bytes`.
+    pub(super) fn select(
         &mut self,
-        view: &'a StateView,
+        view: &StateView,
         range: &RangeRequest,
-    ) -> Result<Selection<'a>, Status> {
-        let keys = range.key_range()?;
-        match range.revision_index() {
-            None => self.select_from(view.range(&keys), range),
-            Some(at) => {
-                let found = view.range_at(check_revision(view, at)?, &keys);
-                self.select_from(found.map_err(StoreError::from)?, range)
-            }
-        }
+        keep_bytes: usize,
+    ) -> Result<Selection, Status> {
+        let (keys, values) = (range.key_range()?, view.values());
+        let Some(at) = range.revision_index() else {
+            return self.select_from(
+                view.range(&keys).map(borrowed).map(Ok),
+                values,
+                range,
+                keep_bytes,
+            );
+        };
+        self.select_from(
+            view.range_at(check_revision(view, at)?, &keys)?,
+            values,
+            range,
+            keep_bytes,
+        )
     }
 
-    /// Chooses from the keys of a range, and charges them once.
-    pub(super) fn select_from<'a>(
+    fn select_from<'a>(
         &mut self,
-        found: impl Iterator<Item = (&'a Key, &'a KeyEntry)>,
+        found: impl Iterator<Item = Result<RangeItem<'a>, ReadError>>,
+        values: &Values,
         range: &RangeRequest,
-    ) -> Result<Selection<'a>, Status> {
+        keep_bytes: usize,
+    ) -> Result<Selection, Status> {
         let mut scanning = self.budget.acquire(0)?;
         let mut check = |bytes: usize| {
             Ok::<_, Status>(scanning.resize(bytes.saturating_add(self.pinned_bytes()?))?)
         };
         check(0)?;
-        let selection = range.select(found, check)?;
-        self.add(selection.estimated_bytes())?;
-        Ok(selection)
+        range.select(found, values, keep_bytes, check)
     }
 
     /// Counts a part of the response, and charges it once.
-    fn add(&mut self, bytes: usize) -> Result<(), Status> {
+    pub(super) fn add(&mut self, bytes: usize) -> Result<(), Status> {
         self.estimated_bytes = self.estimated_bytes.saturating_add(bytes);
         self.reserve(bytes)
     }
 
-    /// The memory of old values that only reads as old as this one keep. Fails if nobody waits for
+    /// The memory of old entries that only reads as old as this one keep. Fails if nobody waits for
     /// the read any more.
     fn pinned_bytes(&mut self) -> Result<usize, Status> {
         let Some(waiter) = &self.waiter else { return Ok(0) };
-        let now = waiter.upgrade().ok_or(TIMED_OUT)?.with_state(StateView::history_evicted_bytes);
-        let pinned = now.saturating_sub(*self.evicted_bytes.get_or_insert(now));
+        let store = waiter.upgrade().ok_or(TIMED_OUT)?;
+        let pinned =
+            store.with_state(|now| now.pinned_bytes(*self.mark.get_or_insert(now.pin_mark())));
         Ok(usize::try_from(pinned).unwrap_or(usize::MAX))
     }
 
@@ -177,7 +193,8 @@ pub(super) fn revision(view: &StateView) -> Index {
     view.revision().max(Index::new(1))
 }
 
-/// Refuses a revision that does not exist yet.
+/// Refuses a revision that does not exist yet, or is compacted.
 pub(super) fn check_revision(view: &StateView, at: Index) -> Result<Index, Status> {
+    view.check_not_compacted(at)?;
     if at > revision(view) { Err(FUTURE_REVISION.into()) } else { Ok(at) }
 }

@@ -7,8 +7,9 @@ use axum::extract::Request;
 use axum::http::HeaderValue;
 use axum::response::Response;
 use bitacora_admission::Budget;
-use bitacora_types::{Index, Key, KeyEntry};
+use bitacora_types::{Index, IndexEntry, Key, KeyEntry};
 use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt};
 use http_body::Frame;
 
 use super::call::{Call, header};
@@ -28,7 +29,7 @@ use crate::api::App;
 use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT};
-use crate::store::{StoreError, Subscriber, SubscriptionId, lock_key_range};
+use crate::store::{Load, StoreError, Subscriber, SubscriptionId, lock_key_range};
 
 pub(super) async fn campaign(
     call: Call,
@@ -72,8 +73,9 @@ pub(super) async fn leader(
 ) -> Result<Reply<LeaderResponse>, Status> {
     let name = readable_name(&call, request)?;
     call.read_barrier().await?;
-    let queue = call.app.store.lock_queue(&name)?;
-    Ok(Reply::new(leader_response(call.header(), queue.first().ok_or(ELECTION_NO_LEADER)?)))
+    let first = call.app.store.lock_queue(&name)?.into_iter().next().ok_or(ELECTION_NO_LEADER)?;
+    let first = call.app.store.load(&call.budget, call.deadline, first).await?;
+    Ok(Reply::new(leader_response(call.header(), &first)))
 }
 
 /// The name of the election, if the client may read its keys.
@@ -85,7 +87,7 @@ fn readable_name(call: &Call, request: LeaderRequest) -> Result<Vec<u8>, Status>
 }
 
 fn leader_response(header: ResponseHeader, (key, entry): &(Key, KeyEntry)) -> LeaderResponse {
-    LeaderResponse { header: Some(header), kv: Some(to_key_value(key, entry, false)) }
+    LeaderResponse { header: Some(header), kv: Some(to_key_value(key, entry)) }
 }
 
 /// A stream with the current leader, and with each later leader or value.
@@ -100,7 +102,8 @@ pub(super) async fn observe(app: App, request: Request) -> Result<Response, Stat
     let mut observer =
         Observer { app: app.clone(), budget: call.budget.clone(), encoding, name, leader: None };
     let subscriber = app.store.subscribe(lock_key_range(&observer.name), app.store.next_index());
-    let first: Chunks = Box::new(observer.current_leader()?.into_iter());
+    let leader = observer.new_leader()?;
+    let first = observer.announce(Vec::from_iter(leader)).try_next().await?;
     let limits = (MAX_STALENESS_DEFAULT, call.access);
     Ok(feed::stream_response(app, call.budget, observer, (first, subscriber), limits))
 }
@@ -112,21 +115,24 @@ struct Observer {
     encoding: Encoding,
     name: Vec<u8>,
     /// The last one that the client got.
-    leader: Option<(Key, KeyEntry)>,
+    leader: Option<(Key, IndexEntry)>,
 }
 
 impl Observer {
-    /// The response with the current leader, unless the client has it.
-    fn current_leader(&mut self) -> Result<Option<Bytes>, StoreError> {
+    /// The current leader, unless the client has it.
+    fn new_leader(&mut self) -> Result<Option<(Key, IndexEntry)>, StoreError> {
         let first = self.app.store.lock_queue(&self.name)?.into_iter().next();
-        Ok(first
-            .filter(|first| self.leader.as_ref() != Some(first))
-            .map(|first| self.announce(first)))
+        Ok(first.filter(|first| self.leader.replace(first.clone()).as_ref() != Some(first)))
     }
 
-    fn announce(&mut self, leader: (Key, KeyEntry)) -> Bytes {
-        let header = header(&self.app, self.app.store.revision().0);
-        self.encoding.encode_stream_item(&leader_response(header, self.leader.insert(leader)))
+    fn announce(&self, leaders: Vec<(Key, IndexEntry)>) -> Chunks {
+        let (header, encoding) = (header(&self.app, self.app.store.revision().0), self.encoding);
+        let permit = self.budget.overdraw(leaders.content_bytes());
+        let encode = move |leader| {
+            let _permit = &permit;
+            encoding.encode_stream_item(&leader_response(header, &leader))
+        };
+        self.app.store.load_batches(&self.budget, leaders).map_ok(encode).boxed()
     }
 }
 
@@ -144,26 +150,27 @@ impl Feed for Observer {
         _: SubscriptionId,
         from: Index,
     ) -> Result<(Chunks, Option<Index>), StoreError> {
-        let (changes, next) = match self.app.store.changes(from, &lock_key_range(&self.name)) {
+        let keys = lock_key_range(&self.name);
+        let (changes, next) = match self.app.store.read_changes(&self.budget, from, &keys).await {
             Ok((changes, next)) if changes.is_empty() => {
                 return Ok((feed::no_chunks(), Some(next)));
             }
             Err(StoreError::Compacted { first }) => (Vec::new(), first),
             found => found?,
         };
-        let (hold, mut responses) = (feed::hold_changes(&self.budget, &changes), Vec::new());
+        let mut leaders = Vec::new();
         for change in changes {
             // The client also gets a value that the leader has replaced since.
             let updates_leader =
-                |(_, entry): &(Key, KeyEntry)| change.before.as_ref() == Some(entry);
+                |(_, entry): &(Key, IndexEntry)| change.before.as_ref() == Some(entry);
             if let Some(entry) = change.after.clone()
                 && self.leader.as_ref().is_some_and(|it| it.0 == change.key && updates_leader(it))
             {
-                responses.push(self.announce((change.key, entry)));
+                leaders.push(self.leader.insert((change.key, entry)).clone());
             }
         }
-        responses.extend(self.current_leader()?);
-        Ok((hold(Box::new(responses.into_iter())), Some(next)))
+        leaders.extend(self.new_leader()?);
+        Ok((self.announce(leaders), Some(next)))
     }
 
     fn bookmark(&self, _: &Subscriber, _: Option<Duration>) -> Option<Bytes> {

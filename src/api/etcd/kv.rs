@@ -3,6 +3,7 @@
 use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
+use bitacora_state::TxnAbort;
 use bitacora_state::command::Command;
 use bitacora_state::command::txn::{KeySnapshot, TxnOp};
 use bitacora_telemetry::metrics::{ReadResult, WriteOp};
@@ -12,13 +13,13 @@ use tokio::time::Instant;
 use super::budget::{self, ResponseBudget};
 use super::call::{Call, Written, header};
 use super::errors::{COMPACTED, FUTURE_REVISION};
-use super::large_range::LargeRange;
+use super::large_range::{LARGE_RANGE_BYTES, LargeRange};
 use super::proto::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
 use super::reply::Reply;
-use super::scan::{INLINE_KEYS_MAX, can_read_inline, check_rights};
+use super::scan::{INLINE_KEYS_MAX, can_read_inline, check_rights, is_final};
 use super::status::Status;
 use super::translate::txn::RangeReader;
 use super::write_response::{self, WriteReader};
@@ -27,8 +28,6 @@ use crate::store::{Consistency, ErrorCode, ReadOutput, StateView, Store, StoreEr
 
 /// Memory of a range of a transaction and of its empty response, in all their copies.
 const RANGE_BYTES: usize = 1 << 10;
-/// A larger response to a range is encoded while the client reads it.
-const LARGE_RANGE_BYTES: usize = 4 << 20;
 
 pub(super) async fn range(
     call: Call,
@@ -36,21 +35,18 @@ pub(super) async fn range(
 ) -> Result<Reply<RangeResponse>, Status> {
     let ranges = [request.clone()];
     let find = move |view: &StateView, budget: &mut ResponseBudget, header| {
-        let selection = budget.select(view, &request)?;
-        // Detached keys keep their values in memory, and `keys_only` is not charged for those.
-        let is_large = selection.estimated_bytes() > LARGE_RANGE_BYTES && !request.keys_only;
-        let (response, large) = if is_large {
-            let (response, items) = selection.detach();
-            (response, Some(LargeRange::new(items)))
+        let selection = budget.select(view, &request, LARGE_RANGE_BYTES)?;
+        let (response, large) = if selection.estimated_bytes > LARGE_RANGE_BYTES {
+            (selection.head(), Some(Box::new(LargeRange::new(view, &request, selection, budget)?)))
         } else {
-            (budget.copy(selection)?, None)
+            (budget.copy(&selection, view.values())?, None)
         };
         Ok((RangeResponse { header: Some(header), ..response }, large))
     };
     Ok(match serve_read(&call, (&ranges, false), find).await? {
         Reply::Local { message: (head, Some(large)), mut headers, budget: Some(budget) } => {
             headers.insert(CONTENT_TYPE, call.encoding.content_type());
-            Reply::Encoded((headers, large.into_body(&head, call.encoding, budget)).into_response())
+            Reply::Encoded((headers, large.into_body(&head, &call, budget)).into_response())
         }
         Reply::Local { message: (message, _), headers, budget } => {
             Reply::Local { message, headers, budget }
@@ -64,9 +60,7 @@ pub(super) async fn range(
 async fn serve_read<T: Send + 'static>(
     call: &Call,
     (ranges, is_heavy): (&[RangeRequest], bool),
-    find: impl FnOnce(&StateView, &mut ResponseBudget, ResponseHeader) -> Result<T, Status>
-    + Send
-    + 'static,
+    find: impl Fn(&StateView, &mut ResponseBudget, ResponseHeader) -> Result<T, Status> + Send + 'static,
 ) -> Result<Reply<T>, Status> {
     let started = Instant::now();
     let is_stale = !ranges.is_empty() && ranges.iter().all(|range| range.serializable);
@@ -90,7 +84,7 @@ async fn with_fresh_state<T: Send + 'static>(
     call: &Call,
     (ranges, is_heavy): (&[RangeRequest], bool),
     consistency: Consistency,
-    find: impl FnOnce(&StateView, ResponseBudget) -> Result<T, Status> + Send + 'static,
+    find: impl Fn(&StateView, ResponseBudget) -> Result<T, Status> + Send + 'static,
 ) -> Result<ReadOutput<T>, Status> {
     check_rights(call, ranges)?;
     if consistency != Consistency::Stale {
@@ -100,13 +94,15 @@ async fn with_fresh_state<T: Send + 'static>(
         let ReadOutput { value: view, index, staleness } = store.state_view(consistency);
         find(&view, budget).map(|value| ReadOutput { value, index, staleness })
     };
-    let (store, mut budget) = (&call.app.store, ResponseBudget::new(call.budget.clone()));
-    let found = if !is_heavy && store.with_state(|state| can_read_inline(state, ranges)) {
-        read(store, budget)
+    let (store, new_budget) = (&call.app.store, || ResponseBudget::new(call.budget.clone()));
+    let is_short = !is_heavy && store.with_state(|state| can_read_inline(state, ranges));
+    let found = if let Some(found) = is_short.then(|| read(store, new_budget())).filter(is_final) {
+        found
     } else {
+        let mut budget = new_budget();
         let _waiter = budget.cancel_on_drop(store);
-        let read = |store: &Store| read(store, budget);
-        Box::pin(read::run_blocking(&call.app, &call.budget, call.deadline, read)).await?
+        let read = move |store: &Store| read(store, budget);
+        Box::pin(call.app.store.run_blocking(&call.budget, call.deadline, read)).await?
     };
     call.access.revalidate(&call.app)?;
     found
@@ -164,7 +160,10 @@ pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<Reply<TxnResp
         let max = INLINE_KEYS_MAX as u64;
         let is_heavy = store.with_state(|state| state.apply_cost(&command, max)) == max;
         return serve_read(&call, (&ranges, is_heavy), move |view, budget, header| {
-            let result = view.dry_run_txn(&request.to_txn()?).map_err(StoreError::TxnFailed)?;
+            let result = view.dry_run_txn(&request.to_txn()?).map_err(|error| match error {
+                TxnAbort::Failed(error) => Status::from(StoreError::TxnFailed(error)),
+                TxnAbort::Unreadable(error) => error.into(),
+            })?;
             let reader = &mut ViewReader { view, budget };
             let response = request.response(&result, [header.revision; 2], reader)?;
             Ok(TxnResponse { header: Some(header), ..response })

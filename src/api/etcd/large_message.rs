@@ -1,13 +1,11 @@
 //! Encodes a message with a long list while the client reads it.
 
 use bytes::Bytes;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 
 use super::encoding::{Encoding, Message};
 use super::proto::{Event, KeyValue, RangeResponse, WatchResponse};
-
-/// A chunk ends after this many bytes.
-const CHUNK_BYTES: usize = 64 << 10;
 
 /// A message with a list.
 pub(super) trait ListMessage: Message {
@@ -42,19 +40,14 @@ impl ListMessage for WatchResponse {
     }
 }
 
-/// The length of these items in protobuf. Takes time for each of them.
-pub(super) fn encoded_len<M: ListMessage>(items: impl Iterator<Item = M::Item>) -> usize {
-    items.map(|item| M::of(item).encoded_len()).sum()
-}
-
 /// The encoding of `head`, which must have a header, with a list of at least one item.
-/// `items_len` is their [`encoded_len`].
-pub(super) fn chunks<M: ListMessage, I: Iterator<Item = M::Item>>(
+/// `items_len` is their length in protobuf. Each batch becomes a chunk.
+pub(super) fn chunks<M: ListMessage, E, S: Stream<Item = Result<Vec<M::Item>, E>>>(
     encoding: Encoding,
     head: &M,
-    items: I,
+    batches: S,
     items_len: usize,
-) -> impl Iterator<Item = Bytes> + use<M, I> {
+) -> impl Stream<Item = Result<Bytes, E>> + use<M, E, S> {
     let [open, close] = M::ENVELOPE.map(str::as_bytes);
     let mut prefix = match encoding {
         Encoding::Grpc => {
@@ -67,23 +60,21 @@ pub(super) fn chunks<M: ListMessage, I: Iterator<Item = M::Item>>(
             [open, fields, b",\"", M::FIELD.as_bytes(), b"\":["].concat()
         }
     };
-    let mut items = items.peekable();
-    std::iter::from_fn(move || {
+    let mut separator = None;
+    let chunks = batches.map_ok(move |batch| {
         let mut chunk = std::mem::take(&mut prefix);
-        while chunk.len() < CHUNK_BYTES
-            && let Some(item) = items.next()
-        {
+        for item in batch {
             // A vector grows, so neither encoder can fail.
             if encoding == Encoding::Grpc {
                 let _ = M::of(item).encode(&mut chunk);
                 continue;
             }
+            chunk.extend(separator.replace(b','));
             let _ = serde_json::to_writer(&mut chunk, &item);
-            match items.peek() {
-                Some(_) => chunk.push(b','),
-                None => chunk.extend([b"]}", close].concat()),
-            }
         }
-        (!chunk.is_empty()).then(|| chunk.into())
-    })
+        chunk.into()
+    });
+    chunks.chain(stream::iter(
+        (encoding == Encoding::Json).then(|| Ok([b"]}", close].concat().into())),
+    ))
 }

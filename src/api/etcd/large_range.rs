@@ -1,48 +1,150 @@
-//! The body of the response to a large range.
-
-use std::convert::Infallible;
+//! The body of the response to a large range. Its keys are measured first, because gRPC sends the
+//! length of a message before it. Then they are read again in pages, at the same index.
 
 use axum::body::Body;
-use bitacora_types::{Key, KeyEntry};
-use futures_util::stream;
+use bitacora_admission::Budget;
+use bitacora_state::command::txn::KeyRange;
+use bitacora_types::{Index, IndexEntry, Key};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
+use itertools::Itertools;
+use tokio::time::Instant;
 
-use super::budget::ResponseBudget;
+use super::budget::{MESSAGE_MAX_BYTES, ResponseBudget};
+use super::call::Call;
 use super::encoding::Encoding;
 use super::grpc::ok_trailers;
 use super::large_message;
-use super::proto::RangeResponse;
-use super::translate::range::to_key_value;
+use super::proto::{KeyValue, RangeRequest, RangeResponse};
+use super::status::Status;
+use super::translate::range::{Selection, to_key_value, without_value};
+use crate::api::common::error::ApiError;
+use crate::store::{
+    Consistency, ErrorCode, ReadError, STREAM_READ_TIMEOUT, StateView, Store, StoreError,
+    into_batches,
+};
+
+/// A larger response is encoded while the client reads it. A page takes no more memory.
+pub(super) const LARGE_RANGE_BYTES: usize = 4 << 20;
+const PAGE_KEYS: usize = 900;
+/// Memory of an index entry that only the response keeps, besides its key and its value.
+const ENTRY_BYTES: usize = 128;
+/// The fields of a response besides its keys take less.
+const HEAD_MAX_BYTES: usize = 128;
+
+type Page = Vec<(Key, IndexEntry)>;
 
 /// The keys of a response that are not encoded yet.
 pub(super) struct LargeRange {
-    items: Vec<(Key, KeyEntry)>,
+    first: Page,
+    rest: Rest,
     /// Their length in protobuf.
     encoded_len: usize,
 }
 
-impl LargeRange {
-    /// Takes time for each key.
-    pub(super) fn new(items: Vec<(Key, KeyEntry)>) -> Self {
-        let kvs = items.iter().map(|(key, entry)| to_key_value(key, entry, false));
-        Self { encoded_len: large_message::encoded_len::<RangeResponse>(kvs), items }
+/// The keys that were only measured.
+struct Rest {
+    request: RangeRequest,
+    keys: KeyRange,
+    at: Index,
+    count: usize,
+}
+
+impl Rest {
+    fn continue_after(&mut self, page: &Page) {
+        if let Some((last, _)) = page.last() {
+            self.keys.start = [last.as_bytes(), &[0]].concat();
+        }
     }
 
-    /// The body of `head` with these keys. Holds `budget` meanwhile, because the keys keep their
-    /// values in memory.
-    pub(super) fn into_body(
+    fn next_page(mut self, store: &Store) -> Result<(Page, Self), ReadError> {
+        let view = store.state_view(Consistency::Linearizable).value;
+        let found =
+            view.range_at(self.at, &self.keys)?.filter_ok(|it| self.request.matches_filters(&it.1));
+        let found = found.map_ok(|(key, entry)| (key.into_owned(), entry.into_owned()));
+        let page: Page = found.take(self.count.min(PAGE_KEYS)).try_collect()?;
+        self.count -= page.len();
+        self.continue_after(&page);
+        if page.is_empty() { Err(ReadError::Removed) } else { Ok((page, self)) }
+    }
+}
+
+impl LargeRange {
+    /// Charges what the response holds until it is sent. Takes time for each key.
+    pub(super) fn new(
+        view: &StateView,
+        request: &RangeRequest,
+        selection: Selection,
+        budget: &mut ResponseBudget,
+    ) -> Result<Self, Status> {
+        let Selection { items: first, rest_count: count, rest_len, .. } = selection;
+        let encoded_len =
+            rest_len + first.iter().map(|(key, it)| request.item_len(key, it)).sum::<usize>();
+        if (encoded_len + HEAD_MAX_BYTES) as u64 > MESSAGE_MAX_BYTES {
+            let detail =
+                "the response would exceed gRPC's limit of 2 GiB; read in pages with a limit";
+            return Err(ApiError::new(ErrorCode::BadParameter, detail).into());
+        }
+        let held =
+            first.iter().map(|(key, it)| ENTRY_BYTES + key.as_bytes().len() + it.memory_len());
+        budget.add(LARGE_RANGE_BYTES.max(held.sum()))?;
+        let at = request.revision_index().unwrap_or(view.revision());
+        let mut rest = Rest { request: request.clone(), keys: request.key_range()?, at, count };
+        rest.continue_after(&first);
+        Ok(Self { first, rest, encoded_len })
+    }
+
+    fn into_batches(
         self,
-        head: &RangeResponse,
-        encoding: Encoding,
-        budget: ResponseBudget,
-    ) -> Body {
-        let kvs = self.items.into_iter().map(move |(key, entry)| {
-            let _budget = &budget;
-            to_key_value(&key, &entry, false)
-        });
-        let chunks = large_message::chunks(encoding, head, kvs, self.encoded_len).map(Frame::data);
-        let end = (encoding == Encoding::Grpc).then(|| Frame::trailers(ok_trailers()));
-        Body::new(StreamBody::new(stream::iter(chunks.chain(end).map(Ok::<_, Infallible>))))
+        store: Store,
+        budget: Budget,
+    ) -> impl Stream<Item = Result<Vec<KeyValue>, StoreError>> {
+        let keys_only = self.rest.request.keys_only;
+        let rest = stream::try_unfold(
+            (self.rest, store.clone(), budget.clone()),
+            async |(rest, store, budget)| {
+                if rest.count == 0 {
+                    return Ok::<_, StoreError>(None);
+                }
+                let deadline = Instant::now() + STREAM_READ_TIMEOUT;
+                let (page, rest) =
+                    store.run_blocking(&budget, deadline, |it| rest.next_page(it)).await??;
+                Ok(Some((page, (rest, store, budget))))
+            },
+        );
+        let load = move |page: Page| {
+            if keys_only {
+                let convert = |batch: Page| {
+                    Ok(batch.iter().map(|(key, it)| without_value(key, it.metadata())).collect())
+                };
+                return stream::iter(into_batches(page).map(convert)).boxed();
+            }
+            let batches = store.load_batches(&budget, into_batches(page));
+            batches
+                .map_ok(|batch| batch.iter().map(|(key, it)| to_key_value(key, it)).collect())
+                .boxed()
+        };
+        stream::iter([Ok(self.first)]).chain(rest).map_ok(load).try_flatten()
+    }
+
+    /// The body of `head` with these keys. If a read fails, gRPC gets its status, and JSON is cut off.
+    pub(super) fn into_body(self, head: &RangeResponse, call: &Call, held: ResponseBudget) -> Body {
+        let (encoding, encoded_len) = (call.encoding, self.encoded_len);
+        let batches = self.into_batches(call.app.store.clone(), call.budget.clone());
+        let chunks = large_message::chunks(encoding, head, batches, encoded_len).boxed();
+        Body::new(StreamBody::new(stream::unfold(Some((chunks, held)), move |open| async move {
+            let (mut chunks, held) = open?;
+            let last = match (chunks.try_next().await, encoding) {
+                (Ok(Some(chunk)), _) => {
+                    return Some((Ok(Frame::data(chunk)), Some((chunks, held))));
+                }
+                (Ok(None), Encoding::Json) => return None,
+                (Ok(None), Encoding::Grpc) => Ok(Frame::trailers(ok_trailers())),
+                (Err(error), Encoding::Json) => Err(error),
+                (Err(error), Encoding::Grpc) => Ok(Status::from(error).into_frame(encoding)),
+            };
+            Some((last, None))
+        })))
     }
 }

@@ -31,7 +31,7 @@ use super::status::Status;
 use super::translate::range::{lease_number, to_i64, to_lease_id};
 use crate::api::App;
 use crate::api::common::forward::Served;
-use crate::api::common::{body, feed, read};
+use crate::api::common::{body, feed};
 use crate::store::{ErrorCode, LeaseReport, Store, StoreError};
 
 /// In seconds. etcd grants at least as much.
@@ -243,6 +243,6 @@ pub(super) async fn list(call: Call, _: Empty) -> Result<Reply<LeaseLeasesRespon
             }
         }
     };
-    let leases = read::run_blocking(&call.app, &call.budget, call.deadline, find).await??;
+    let leases = call.app.store.run_blocking(&call.budget, call.deadline, find).await??;
     Ok(Reply::new(LeaseLeasesResponse { header: Some(call.header()), leases }))
 }

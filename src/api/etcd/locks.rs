@@ -15,7 +15,7 @@ use bitacora_admission::Class;
 use bitacora_state::command::{Command, Outcome, Principal};
 use bitacora_tasks::OnError;
 use bitacora_telemetry::metrics::WriteOp;
-use bitacora_types::{Index, Key, KeyEntry, Right, TokenId, WriteId};
+use bitacora_types::{Index, IndexEntry, Key, Right, TokenId, WriteId};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::Instrument as _;
@@ -191,7 +191,7 @@ impl<'a> Waiter<'a> {
         store.watch_applied().wait_for(is_applied).await.map(drop).map_err(|_| STOPPED)?;
         let entry = self.entry().filter(|entry| entry.metadata().create_index <= set_at);
         let (created, own_key) = entry
-            .map(|it| (it.metadata().create_index, range::to_key_value(&self.key, &it, true)))
+            .map(|it| (it.metadata().create_index, range::without_value(&self.key, it.metadata())))
             .ok_or(SESSION_EXPIRED)?;
         let is_first = store.wait_until_first_in_queue(&self.name, created).await?;
         // Other waiters must not keep the client from taking its turn.
@@ -206,7 +206,7 @@ impl<'a> Waiter<'a> {
         if is_first { Ok(own_key) } else { Err(SESSION_EXPIRED.into()) }
     }
 
-    fn entry(&self) -> Option<KeyEntry> {
+    fn entry(&self) -> Option<IndexEntry> {
         self.call.app.store.with_state(|state| state.get(&self.key).cloned())
     }
 

@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 use bitacora_security::token::TokenText;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_types::Index;
+use itertools::Itertools;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -31,8 +32,8 @@ use crate::api::App;
 use crate::api::common::auth::access::{Permission, unauthenticated_error};
 use crate::api::common::auth::bearer;
 use crate::api::common::error::ApiError;
-use crate::api::common::{body, read, readiness};
-use crate::store::{Consistency, ErrorCode, SpaceLevel, Store, StoreError};
+use crate::api::common::{body, readiness};
+use crate::store::{Consistency, ErrorCode, SpaceLevel, Store};
 
 /// The etcd release whose API this is. Clients choose features by it: Kubernetes trusts the
 /// progress of watches from 3.5.13 on.
@@ -58,7 +59,8 @@ pub(super) async fn status(call: Call, _: Empty) -> Result<Reply<StatusResponse>
     let status = store.status();
     let leader = store.current_leader(&status).map_or(0, |leader| leader.node.get());
     let me = store.identity().node;
-    let size = to_i64(store.state_bytes());
+    let usage = store.storage_usage();
+    let size = to_i64(store.state_bytes() + usage.value_table_bytes + usage.history_table_bytes);
     Ok(Reply::new(StatusResponse {
         header: Some(call.header()),
         version: VERSION.to_owned(),
@@ -112,7 +114,7 @@ pub(super) async fn check_health(
     Ok(Reply::new(HealthCheckResponse { status: status.into() }))
 }
 
-/// Does nothing: there is no database file.
+/// Does nothing: garbage is collected automatically.
 pub(super) async fn defragment(_: Call, _: Empty) -> Result<Reply<HeaderResponse>, Status> {
     Ok(Reply::new(HeaderResponse::default()))
 }
@@ -128,11 +130,12 @@ pub(super) async fn hash_kv(
         let revision = budget::revision(&view);
         let at = range::revision_index(request.revision).unwrap_or(revision);
         let at = budget::check_revision(&view, at)?;
-        let digests = view.range_at(at, &all).map_err(StoreError::from)?.map(|(_, it)| it.digest());
-        Ok::<_, Status>((digests.fold(0, u128::wrapping_add), revision, at))
+        let sum =
+            view.range_at(at, &all)?.fold_ok(0, |sum, (_, it)| it.digest().wrapping_add(sum))?;
+        Ok::<_, Status>((sum, revision, at))
     };
     let (hash, revision, at) =
-        read::run_blocking(&call.app, &call.budget, call.deadline, hash).await??;
+        call.app.store.run_blocking(&call.budget, call.deadline, hash).await??;
     call.access.revalidate(&call.app)?;
     let compacted = call.app.store.compacted_index();
     Ok(Reply::new(HashKvResponse {

@@ -1,6 +1,6 @@
 //! Checks before ranges are read: the client's rights, and whether they need another thread.
 
-use bitacora_types::{Key, KeyEntry};
+use bitacora_types::{IndexEntry, Key};
 
 use super::call::Call;
 use super::proto::RangeRequest;
@@ -24,10 +24,10 @@ impl InlineLimit {
     /// Counts these keys, and stops at the limit.
     pub(super) fn admits<'a>(
         &mut self,
-        mut found: impl Iterator<Item = (&'a Key, &'a KeyEntry)>,
+        mut found: impl Iterator<Item = (&'a Key, &'a IndexEntry)>,
     ) -> bool {
         found.all(|(_, entry)| {
-            let length = entry.value().as_bytes().len();
+            let length = entry.value_len();
             self.0 =
                 self.0.and_then(|(keys, bytes)| keys.checked_sub(1).zip(bytes.checked_sub(length)));
             self.0.is_some()
@@ -40,9 +40,7 @@ pub(super) fn can_read_inline(view: &StateView, ranges: &[RangeRequest]) -> bool
     ranges.iter().all(|range| match (range.key_range(), range.revision_index()) {
         (Ok(range), None) => limit.admits(view.range(&range)),
         // A longer range may have many keys that did not exist then.
-        (Ok(range), Some(at)) if range.single_key().is_some() && ranges.len() == 1 => {
-            limit.admits(view.range_at(at, &range).into_iter().flatten())
-        }
+        (Ok(range), Some(_)) => range.single_key().is_some() && ranges.len() == 1,
         _ => false,
     })
 }
@@ -52,4 +50,9 @@ pub(super) fn check_rights(call: &Call, ranges: &[RangeRequest]) -> Result<(), S
         RequestedKeys(range.key_range()?).authorize_read(&call.access)?;
     }
     Ok(())
+}
+
+/// Whether a read on the runtime's thread has not missed the cache.
+pub(super) fn is_final<T>(result: &Result<T, Status>) -> bool {
+    !result.as_ref().is_err_and(|status| status.is_cache_miss)
 }

@@ -17,8 +17,8 @@ use super::grpc::ok_trailers;
 use super::proto::{Empty, ResponseHeader, SnapshotResponse};
 use super::reply::Reply;
 use super::status::Status;
-use crate::api::common::transfer::{ChunkSender, Transfer, send_verified};
-use crate::store::{Consistency, Store, StoreError};
+use crate::api::common::transfer::{ChunkSender, Transfer};
+use crate::store::{CORRUPT_BACKUP_ADVICE, Consistency, STREAM_READ_TIMEOUT, Store, StoreError};
 
 /// Maximum bytes of the file in one response.
 const BLOB_MAX_BYTES: usize = 256 << 10;
@@ -45,21 +45,26 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotRespo
     }
     call.access.revalidate(&app)?;
     app.store.check_undisputed()?;
-    let backup = app.store.backup()?;
+    // This fails on a node that has not received the data of its cluster yet.
+    let length = app.store.backup()?.encoded_len();
     let view = app.store.state_view(Consistency::Stale).value;
-    let extent = (view.applied().map(|at| at.index).unwrap_or_default(), view.estimated_bytes());
-    let export = Export::new(view);
+    let extent = (view.applied().map(|at| at.index).unwrap_or_default(), length);
+    let deadline = Instant::now() + STREAM_READ_TIMEOUT;
+    let export = app.store.run_blocking(&call.budget, deadline, |_| Export::new(view)).await?;
     let memory = call.budget.acquire(export.memory_bytes())?;
     let header = Some(call.header_at(export.revision()));
     let frames = transfer.start(extent, is_current, move |sender| {
         let _memory = memory;
-        // etcd's format has no hash of the values as they were written, but a backup has.
-        send_verified(backup.chunks(), |_| Some(()))?;
-        drop(backup);
+
         let written = export.write(|remaining_bytes| {
             let responses = Responses { sender: &mut *sender, encoding, header, remaining_bytes };
             BufWriter::with_capacity(BLOB_MAX_BYTES, responses)
         });
+        if let Some(error) =
+            written.as_ref().err().filter(|it| it.kind() != io::ErrorKind::BrokenPipe)
+        {
+            tracing::error!(event = "backup_failed", %error, "{CORRUPT_BACKUP_ADVICE}");
+        }
         written.ok()?;
         match encoding {
             Encoding::Grpc => sender.send(Frame::trailers(ok_trailers())),

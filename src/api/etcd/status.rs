@@ -26,7 +26,7 @@ use super::proto::rpc::{self, Code, ErrorInfo};
 use super::translate::txn::InvalidRequest;
 use crate::api::common::error::{self, ApiError};
 use crate::api::common::headers::{GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS};
-use crate::store::{ErrorCode, StoreError, WriteOutcome};
+use crate::store::{ErrorCode, ReadError, StoreError, WriteOutcome};
 
 const ERROR_INFO: &str = "type.googleapis.com/google.rpc.ErrorInfo";
 /// The characters that `grpc-message` cannot contain.
@@ -40,6 +40,8 @@ pub(super) struct Status {
     http_code: StatusCode,
     /// The same error in bitacora's own API. It has the outcome of a write.
     pub cause: ApiError,
+    /// Whether the read must be repeated on a thread that may block.
+    pub is_cache_miss: bool,
 }
 
 impl Status {
@@ -60,7 +62,7 @@ impl Status {
             (_, Code::Unauthenticated) => StatusCode::UNAUTHORIZED,
             _ => StatusCode::BAD_REQUEST,
         };
-        Self { code, message, http_code, cause }
+        Self { code, message, http_code, cause, is_cache_miss: false }
     }
 
     /// Applies the rules for the errors of this kind of method.
@@ -219,7 +221,7 @@ impl From<ApiError> for Status {
             ErrorCode::RouteNotFound => Code::NotFound,
             ErrorCode::UnsupportedEncoding => Code::Unimplemented,
             // Clients then try another node.
-            ErrorCode::Overloaded => Code::Unavailable,
+            ErrorCode::Overloaded | ErrorCode::DataDamaged => Code::Unavailable,
             code if error::http_status(code).is_server_error() => Code::Internal,
             _ => Code::InvalidArgument,
         };
@@ -230,6 +232,12 @@ impl From<ApiError> for Status {
 impl From<StoreError> for Status {
     fn from(error: StoreError) -> Self {
         ApiError::from(error).into()
+    }
+}
+
+impl From<ReadError> for Status {
+    fn from(error: ReadError) -> Self {
+        Self { is_cache_miss: error == ReadError::NotCached, ..StoreError::from(error).into() }
     }
 }
 

@@ -64,11 +64,11 @@ pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status
         (watches, Some(encoding.encode_stream_item(&created)))
     };
     watches.needs_leader = needs_leader;
-    let initial: Chunks = Box::new(first.into_iter());
+
     let max_staleness =
         if needs_leader { call::leaderless_max(&app) } else { MAX_STALENESS_DEFAULT };
     let limits = (max_staleness, watches.access.clone());
-    Ok(feed::stream_response(&app, budget, watches, (initial, subscriber), limits))
+    Ok(feed::stream_response(&app, budget, watches, (first, subscriber), limits))
 }
 
 /// The watches of a stream.
@@ -211,7 +211,7 @@ impl WatchStream {
     }
 
     /// The next responses of a watch, and the index to continue at.
-    fn read_events(&mut self, id: i64, from: Index) -> Result<(Chunks, Index), StoreError> {
+    async fn read_events(&mut self, id: i64, from: Index) -> Result<(Chunks, Index), StoreError> {
         let store = &self.app.store;
         let Some(watch) = self.watches.get_mut(&id) else { return Ok((feed::no_chunks(), from)) };
         // A compaction stops only watches that begin before it.
@@ -220,16 +220,17 @@ impl WatchStream {
             let first = first.max(store.with_state(StateView::history_start));
             return Err(StoreError::Compacted { first });
         }
-        let (mut changes, next) = store.changes(from, &watch.keys)?;
+        let (mut changes, next) = store.read_changes(&self.budget, from, &watch.keys).await?;
         // The state before a compaction is gone, and Kubernetes expects that here too.
         let oldest = changes.iter_mut().take_while(|change| Some(change.index) <= compacted);
         oldest.for_each(|change| change.before = None);
         let (revision, now) = store.revision();
         let batch_revision = watch.is_behind.then_some(revision);
         watch.is_behind &= next < now;
-        let hold = feed::hold_changes(&self.budget, &changes);
-        let responses = watch.format.responses(self.app.clone(), changes, batch_revision);
-        Ok((hold(Box::new(responses)), next))
+        Ok((
+            watch.format.responses(self.app.clone(), self.budget.clone(), changes, batch_revision),
+            next,
+        ))
     }
 
     /// Cancels a watch, because this node has forgotten the changes before `first`. The response
@@ -333,7 +334,7 @@ impl Feed for WatchStream {
         id: SubscriptionId,
         from: Index,
     ) -> Result<(Chunks, Option<Index>), StoreError> {
-        match self.read_events(id, from) {
+        match self.read_events(id, from).await {
             Err(StoreError::Compacted { first }) => {
                 Ok((feed::single_chunk(self.cancel_compacted(id, first)), None))
             }

@@ -6,26 +6,26 @@
 
 use std::collections::VecDeque;
 
+use bitacora_admission::Budget;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_types::{Index, KeyEntry};
+use bitacora_types::{Index, IndexEntry, KeyEntry, KeyMetadata};
 use bytes::Bytes;
-use itertools::Either;
+use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::call::header;
 use super::encoding::{Encoding, PREFIX_BYTES};
 use super::large_message;
 use super::proto::event::EventType;
 use super::proto::watch_create_request::Filter;
-use super::proto::{Event, KeyValue, WatchCreateRequest, WatchResponse};
-use super::translate::range::{to_i64, to_key_value};
+use super::proto::{Event, WatchCreateRequest, WatchResponse};
+use super::translate::range::{field_len, key_value_len, to_key_value, without_value};
 use crate::api::App;
-use crate::store::KeyChange;
+use crate::api::common::feed::{self, Chunks};
+use crate::store::{KeyChange, into_batches};
 
 /// Maximum size of a fragment with several events. gRPC's clients accept 4 MiB by default. A
 /// larger response is encoded while the client reads it.
 const FRAGMENT_BYTES: usize = 2 << 20;
-/// Maximum size of the numbers and tags around a key and its value.
-const FRAMING_BYTES: usize = 64;
 
 /// The options of a watch that shape its responses.
 #[derive(Debug, Clone, Copy)]
@@ -67,20 +67,23 @@ impl EventFormat {
     pub(super) fn responses(
         self,
         app: App,
+        budget: Budget,
         mut changes: Vec<KeyChange>,
         batch_revision: Option<Index>,
-    ) -> impl Iterator<Item = Bytes> {
+    ) -> Chunks {
         changes.retain(|it| if it.after.is_some() { self.has_puts } else { self.has_deletes });
+        changes.iter_mut().filter(|_| !self.has_previous).for_each(|change| change.before = None);
+        let hold = feed::hold_changes(&budget, &changes);
         let mut rest = VecDeque::from(changes);
         let next_response = move || {
             let first = rest.front()?;
-            let (revision, mut bytes, mut count) = (first.index, self.event_bytes(first), 1);
+            let (revision, mut bytes, mut count) = (first.index, event_len(first), 1);
             let belongs = |it: &KeyChange| batch_revision.is_some() || it.index == revision;
             let fits = |bytes| !self.has_fragments || bytes <= FRAGMENT_BYTES;
             while let Some(change) =
-                rest.get(count).filter(|it| belongs(it) && fits(bytes + self.event_bytes(it)))
+                rest.get(count).filter(|it| belongs(it) && fits(bytes + event_len(it)))
             {
-                bytes += self.event_bytes(change);
+                bytes += event_len(change);
                 count += 1;
             }
             // A large entry comes last, and a copy of its changes would not be charged.
@@ -95,54 +98,59 @@ impl EventFormat {
                 fragment: rest.front().is_some_and(belongs),
                 ..WatchResponse::default()
             };
-            Some(self.encode(head, part, bytes))
+            Some(self.encode((&app, &budget), head, part, bytes))
         };
-        std::iter::from_fn(next_response).flatten()
+        hold(stream::iter(std::iter::from_fn(next_response)).flatten().boxed())
     }
 
+    /// `events_len` is the length of these changes in protobuf.
     fn encode(
         self,
+        (app, budget): (&App, &Budget),
         head: WatchResponse,
         changes: Vec<KeyChange>,
-        bytes: usize,
-    ) -> impl Iterator<Item = Bytes> {
-        let events = changes.iter().map(|change| self.event(change));
+        events_len: usize,
+    ) -> Chunks {
+        let to_events = |batch: Vec<_>| batch.iter().map(event).collect();
         // In one chunk: some clients of the JSON gateway take each chunk for a response.
-        if bytes <= FRAGMENT_BYTES || changes.len() == 1 {
-            let response = WatchResponse { events: events.collect(), ..head };
-            return Either::Left(std::iter::once(self.encoding.encode_stream_item(&response)));
+        if events_len <= FRAGMENT_BYTES || changes.len() == 1 {
+            let encode = move |events| {
+                self.encoding.encode_stream_item(&WatchResponse { events, ..head.clone() })
+            };
+            return app
+                .store
+                .load_batches(budget, [changes])
+                .map_ok(to_events)
+                .map_ok(encode)
+                .boxed();
         }
-        let encoded_len = large_message::encoded_len::<WatchResponse>(events);
-        let events = changes.into_iter().map(move |change| self.event(&change));
-        Either::Right(large_message::chunks(self.encoding, &head, events, encoded_len))
+        let batches = app.store.load_batches(budget, into_batches(changes)).map_ok(to_events);
+        large_message::chunks(self.encoding, &head, batches, events_len).boxed()
     }
+}
 
-    /// The maximum size of an event in protobuf.
-    fn event_bytes(self, change: &KeyChange) -> usize {
-        let size = |entry: Option<&KeyEntry>| {
-            let value = entry.map_or(0, |entry| entry.value().as_bytes().len());
-            FRAMING_BYTES + change.key.as_bytes().len() + value
-        };
-        size(change.after.as_ref()) + self.previous(change).map_or(0, |entry| size(Some(entry)))
-    }
+/// A deleted key has only the revision.
+fn deleted_at(modify_index: Index) -> KeyMetadata {
+    KeyMetadata { modify_index, ..KeyMetadata::default() }
+}
 
-    fn previous(self, change: &KeyChange) -> Option<&KeyEntry> {
-        change.before.as_ref().filter(|_| self.has_previous)
-    }
+/// The length of the field with [`event`] in protobuf.
+fn event_len(KeyChange { index, key, before, after, .. }: &KeyChange) -> usize {
+    let length = |entry: &IndexEntry| key_value_len(key, entry.metadata(), entry.value_len());
+    // The type takes two bytes, unless it is a put.
+    let deletion = || 2 + key_value_len(key, deleted_at(*index), 0);
+    field_len(after.as_ref().map_or_else(deletion, length) + before.as_ref().map_or(0, length))
+}
 
-    fn event(self, change: &KeyChange) -> Event {
-        let to_key_value = |entry| to_key_value(&change.key, entry, false);
-        let (kind, kv) = if let Some(entry) = &change.after {
-            (EventType::Put, to_key_value(entry))
-        } else {
-            let (key, revision) = (change.key.as_bytes().to_vec(), to_i64(change.index.get()));
-            (EventType::Delete, KeyValue { key, mod_revision: revision, ..KeyValue::default() })
-        };
-        Event {
-            r#type: kind.into(),
-            kv: Some(kv),
-            prev_kv: self.previous(change).map(to_key_value),
-        }
+fn event(KeyChange { index, key, before, after, .. }: &KeyChange<KeyEntry>) -> Event {
+    let (kind, kv) = match after {
+        Some(entry) => (EventType::Put, to_key_value(key, entry)),
+        None => (EventType::Delete, without_value(key, deleted_at(*index))),
+    };
+    Event {
+        r#type: kind.into(),
+        kv: Some(kv),
+        prev_kv: before.as_ref().map(|it| to_key_value(key, it)),
     }
 }
 

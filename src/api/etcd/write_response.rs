@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bitacora_admission::WorkPermit;
+use bitacora_admission::{Class, WorkPermit};
 use bitacora_state::command::Command;
 use bitacora_state::command::txn::{KeySnapshot, Txn, TxnOp, TxnResult};
 use bitacora_telemetry::metrics::WriteOp;
@@ -18,10 +18,10 @@ use super::budget::ResponseBudget;
 use super::call::{Call, Written};
 use super::proto::{RangeRequest, RangeResponse};
 use super::reply::Reply;
-use super::scan::{INLINE_MAX_BYTES, InlineLimit, can_read_inline, check_rights};
+use super::scan::{INLINE_MAX_BYTES, InlineLimit, can_read_inline, check_rights, is_final};
 use super::status::Status;
 use super::translate::txn::RangeReader;
-use crate::api::common::read;
+
 use crate::store::{Consistency, Store};
 
 /// Ranges may grow while their write is on its way. Up to this factor, they are still read inline.
@@ -62,7 +62,7 @@ pub(super) async fn propose<T: Send + 'static>(
     call: &Call,
     (op, command): (WriteOp, &Command),
     ranges: Vec<RangeRequest>,
-    format: impl FnOnce(&Written, &mut WriteReader) -> Result<T, Status> + Send + 'static,
+    format: impl Fn(&Written, &mut WriteReader) -> Result<T, Status> + Send + 'static,
 ) -> Result<Reply<T>, Status> {
     let budget = ResponseBudget::new(call.budget.clone());
     let (mut reader, mut reservation) = (WriteReader { budget, historical: VecDeque::new() }, None);
@@ -80,13 +80,19 @@ pub(super) async fn propose<T: Send + 'static>(
     }
     let (written, headers) = call.write(op, command).await?;
     let scan = reservation.map(|reservation| reservation.scan);
-    let message = if is_inline(&written.result) {
-        format(&written, &mut reader).map(|message| (message, reader))
-    } else {
-        let _waiter = reader.budget.cancel_on_drop(&call.app.store);
-        let read = move |_: &Store| Ok((format(&written, &mut reader)?, reader));
-        Box::pin(read_afterwards(call, scan, read)).await
-    };
+    // A second attempt would not find the ranges at old revisions.
+    let is_short = is_inline(&written.result) && reader.historical.is_empty();
+    let message =
+        if let Some(message) = is_short.then(|| format(&written, &mut reader)).filter(is_final) {
+            message.map(|message| (message, reader))
+        } else {
+            if is_short {
+                reader.budget = ResponseBudget::new(call.budget.clone());
+            }
+            let _waiter = reader.budget.cancel_on_drop(&call.app.store);
+            let read = move |_: &Store| Ok((format(&written, &mut reader)?, reader));
+            Box::pin(read_afterwards(call, scan, is_short, read)).await
+        };
     let (message, reader) = message.map_err(Status::after_write)?;
     Ok(Reply::Local { message, headers, budget: Some(reader.budget) })
 }
@@ -136,19 +142,23 @@ async fn prepare(
         reader.budget.return_to_runtime();
         Ok::<_, Status>((reader, memory))
     };
-    let (reader, memory) = read::run_with_permit(&call.app, &scan, call.deadline, read).await??;
+    let (reader, memory) = call.app.store.run_with_permit(&scan, call.deadline, read).await??;
     Ok((reader, Reservation { scan, _memory: memory }))
 }
 
-/// Does not wait for a permit: the snapshots would keep old values in memory meanwhile.
+/// Does not wait behind long reads: the snapshots would keep old entries in memory meanwhile.
 async fn read_afterwards<T: Send + 'static>(
     call: &Call,
     scan: Option<Arc<WorkPermit>>,
+    is_short: bool,
     read: impl FnOnce(&Store) -> Result<T, Status> + Send + 'static,
 ) -> Result<T, Status> {
     let scan = match scan {
         Some(scan) => scan,
+        None if is_short => {
+            Arc::new(call.budget.with_class(Class::Critical).acquire_scan(call.deadline).await?)
+        }
         None => Arc::new(call.budget.acquire_scan(Instant::now()).await?),
     };
-    read::run_with_permit(&call.app, &scan, call.deadline, read).await?
+    call.app.store.run_with_permit(&scan, call.deadline, read).await?
 }

@@ -30,9 +30,9 @@ use crate::api::http::{legacy, web_ui};
 use crate::api::{App, etcd};
 use crate::store::ErrorCode::{
     self, BadAcks, BadFault, BadJson, BadKey, BadParameter, BadRequest, BodyTimeout, BodyTooLarge,
-    ChangeInProgress, ChangeRefused, Compacted, DiskFull, FaultsDisabled, IdempotencyKeyReused,
-    Internal, KeyNotFound, KeyTooLarge, LeaseNotFound, LockHeld, LogTrimmed, MemberNotFound,
-    NoLeader, NoQuorum, NotAnObject, NotFollower, NotLeader, NotReady, NotUpgraded,
+    ChangeInProgress, ChangeRefused, Compacted, DataDamaged, DiskFull, FaultsDisabled,
+    IdempotencyKeyReused, Internal, KeyNotFound, KeyTooLarge, LeaseNotFound, LockHeld, LogTrimmed,
+    MemberNotFound, NoLeader, NoQuorum, NotAnObject, NotFollower, NotLeader, NotReady, NotUpgraded,
     PreconditionFailed, ShuttingDown, StateFull, Timeout, TokenExists, TokenNotFound, TxnFailed,
     ValueTooLarge, WriteCancelled, WriteNotFound, WrongNode,
 };
@@ -43,8 +43,17 @@ const ANY: &str = "*/*";
 const TEXT: &str = "text/plain";
 
 /// Errors of everything that only a leader with a majority can serve.
-const LEADER_ERRORS: &[ErrorCode] =
-    &[BadParameter, NotLeader, NoLeader, NoQuorum, NotReady, NotUpgraded, Timeout, Internal];
+const LEADER_ERRORS: &[ErrorCode] = &[
+    BadParameter,
+    NotLeader,
+    NoLeader,
+    NoQuorum,
+    NotReady,
+    NotUpgraded,
+    Timeout,
+    DataDamaged,
+    Internal,
+];
 /// Errors of all writes, besides those of [`LEADER_ERRORS`].
 const WRITE_ERRORS: &[ErrorCode] = &[
     BadAcks,

@@ -30,14 +30,16 @@ const CLOCK_SKEW_MAX_MS: u128 = 1_000;
 const LOW_SPACE_DIVISOR: u64 = 10;
 /// Free space is enough above this, whatever the size of the disk.
 const SPACE_AMPLE_BYTES: u64 = 10 << 30;
-/// Kubernetes expects a history of five minutes.
-const HISTORY_AGE_MIN_MS: u64 = 300_000;
+/// A shorter history does not show what happened yesterday. `BitacoraHistoryShort` has it too.
+const HISTORY_AGE_MIN_MS: u64 = 24 * 3_600_000;
 
 type CheckResult = Option<Finding>;
 
 /// Findings about a member that responds as the right node.
 const MEMBER_CHECKS: &[fn(&MemberReport, &Report) -> CheckResult] = &[
     diverged,
+    apply_blocked,
+    damaged_data,
     lost_entries,
     quarantined_data,
     not_acknowledging,
@@ -418,14 +420,34 @@ fn overloaded(_: &MemberReport, report: &Report) -> CheckResult {
     ))
 }
 
+fn damaged_data(_: &MemberReport, report: &Report) -> CheckResult {
+    let count = Some(report.damaged_tables).filter(|count| *count > 0)?;
+    Some(Warning.finding(
+        "damaged_data",
+        format!("damaged files of values or history: {count}; reads that need them fail"),
+        "check the disk, and start all members: the node repairs the files from them. If no member \
+         has the data, follow docs/runbooks/BitacoraDataDamaged.md",
+    ))
+}
+
+fn apply_blocked(_: &MemberReport, report: &Report) -> CheckResult {
+    Some(Warning.finding(
+        "apply_blocked",
+        format!("applies no entries: {}", report.apply_blocked.as_ref()?),
+        "free disk space, and start all members. If no member has the value, follow \
+         docs/runbooks/BitacoraDataDamaged.md",
+    ))
+}
+
 fn short_history(_: &MemberReport, report: &Report) -> CheckResult {
     let age_ms = report.history_age_ms.unwrap_or_default();
+    let writer = report.largest_writer.as_ref().map_or_else(String::new, |it| format!("; {it}"));
     (report.history_full && age_ms < HISTORY_AGE_MIN_MS).then(|| {
         Warning.finding(
             "short_history",
-            format!("memory limits its history to the last {} s", age_ms / 1000),
-            "older changes cannot be undone, and a client that resumes a watch or a list later \
-             reads all keys again. Overwrite large values less often, or raise memory_max_bytes",
+            format!("disk space limits its history to the last {} min{writer}", age_ms / 60_000),
+            "older changes cannot be read or undone. Write less, or raise history_max_bytes and \
+             enlarge the volume",
         )
     })
 }

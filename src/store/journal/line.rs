@@ -42,7 +42,7 @@ struct Skipped {
 }
 
 /// One line for each entry of `changes`.
-pub(super) fn encode_writes(changes: &[KeyChange]) -> io::Result<Vec<u8>> {
+pub(super) fn encode_writes(changes: &[KeyChange<KeyEntry>]) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     for entry_changes in changes.chunk_by(|one, next| one.index == next.index) {
         let Some(first) = entry_changes.first() else { continue };

@@ -20,8 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_os::disk::Disk;
-use bitacora_state::StateView;
 use bitacora_state::command::txn::KeyRange;
+use bitacora_state::{Load, ReadError, StateView};
 use bitacora_tasks::{OnError, TaskFailure, Tasks};
 
 use self::file::{JournalFile, Owner};
@@ -51,7 +51,7 @@ async fn run_journal(store: Store, mut journal: Journal, tasks: Tasks) -> Result
     loop {
         let is_last_round = stop.is_requested();
         applied.mark_unchanged();
-        let view = store.inner.consensus.raft.view();
+        let view = store.inner.consensus.raft.view().blocking();
         journal = tasks.spawn_blocking("journal-write", move || journal.update(&view)).await?;
         if is_last_round {
             return Ok(());
@@ -107,11 +107,18 @@ impl Journal {
         while file.next_index() < view.next_index() {
             let from = file.next_index();
             match view.changes(from, &KeyRange::all(), BATCH_CHANGES, BATCH_BYTES) {
-                Ok((changes, next)) => file.append(&line::encode_writes(&changes)?, next)?,
-                Err(compacted) => {
-                    let next = compacted.complete_from;
+                Ok((mut changes, next)) => {
+                    // A line has no former values.
+                    for change in &mut changes {
+                        change.before = None;
+                    }
+                    let changes = changes.load(view.values()).map_err(io::Error::other)?;
+                    file.append(&line::encode_writes(&changes)?, next)?;
+                }
+                Err(ReadError::Compacted { complete_from: next }) => {
                     file.append(&line::encode_gap(from..next)?, next)?;
                 }
+                Err(error) => return Err(io::Error::other(error)),
             }
         }
         self.file = Some(file);

@@ -101,7 +101,7 @@ pub(crate) async fn connect(
 
 impl Client for Etcd {
     async fn ask(&mut self, key: &str) -> Result<()> {
-        let (name, value) = (Bytes::copy_from_slice(key.as_bytes()), self.request.value.clone());
+        let (name, value) = (Bytes::copy_from_slice(key.as_bytes()), self.request.value_of(key));
         if self.request.operation != Operation::Get {
             self.call(&PutRequest { key: name, value }).await?;
             return Ok(());

@@ -14,6 +14,7 @@ mod redis;
 mod usage;
 mod wire;
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -54,6 +55,9 @@ struct Arguments {
     keys: u64,
     #[arg(long, default_value_t = 256)]
     value_size_bytes: usize,
+    /// Gives each key another value, so that not even neighbours can be compressed; only for etcd
+    #[arg(long)]
+    distinct_values: bool,
     /// A response that takes longer is an error
     #[arg(long, default_value_t = 10_000)]
     timeout_ms: u64,
@@ -91,6 +95,20 @@ struct Request {
     operation: Operation,
     /// The same for every key and every process, so that a get knows which value to expect.
     value: Bytes,
+    /// With `--distinct-values`, each value is a part of this.
+    pool: Option<Bytes>,
+}
+
+/// The number of offsets in [`Request::pool`].
+const POOL_OFFSETS: usize = 4 << 20;
+
+impl Request {
+    fn value_of(&self, key: &str) -> Bytes {
+        let Some(pool) = &self.pool else { return self.value.clone() };
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(key);
+        let start = usize::try_from(hash % POOL_OFFSETS as u64).unwrap_or_default();
+        pool.slice(start..start + self.value.len())
+    }
 }
 
 fn main() -> ExitCode {
@@ -114,6 +132,8 @@ async fn run(arguments: Arguments) -> Result<()> {
     let request = Request {
         operation: arguments.operation,
         value: incompressible(arguments.value_size_bytes),
+        pool: (arguments.distinct_values)
+            .then(|| incompressible(POOL_OFFSETS + arguments.value_size_bytes)),
     };
     let plan = Plan {
         warm_up: Duration::from_millis(arguments.warm_up_ms),

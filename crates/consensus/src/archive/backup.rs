@@ -19,15 +19,17 @@ use std::time::Duration;
 
 use bitacora_os::{Os, process};
 use bitacora_state::command::{Format, UnsupportedFormat};
-use bitacora_state::snapshot;
-use bitacora_state::{State, StateView};
+use bitacora_state::snapshot::{self, Form};
+use bitacora_state::{State, StateView, ValueSink};
 use bitacora_types::{Position, Term};
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 
 use crate::identity::Identity;
 use crate::raft::error::StartError;
-use crate::raft::{Raft, SnapshotMeta, decode_snapshot_meta, encode_snapshot_meta, replay_files};
+use crate::raft::{
+    Raft, Salvage, SnapshotMeta, decode_snapshot_meta, encode_snapshot_meta, replay_files,
+};
 use crate::status::{Role, Status};
 pub use bitacora_state::snapshot::SnapshotError;
 
@@ -100,9 +102,10 @@ impl BackupError {
     pub fn is_corruption(&self) -> bool {
         match self {
             Self::Read(_) | Self::Format(_) => false,
-            Self::Snapshot(error) => {
-                !matches!(error, SnapshotError::Read(_) | SnapshotError::Format(_))
-            }
+            Self::Snapshot(error) => !matches!(
+                error,
+                SnapshotError::Read(_) | SnapshotError::Store(_) | SnapshotError::Format(_)
+            ),
             Self::NotABackup | Self::InvalidHeader(_) | Self::Mismatch(_) => true,
         }
     }
@@ -118,8 +121,8 @@ pub struct Backup {
 
 impl Backup {
     fn new(mut header: BackupHeader, view: StateView, meta: &SnapshotMeta) -> io::Result<Self> {
-        let (view, extra) = (view.without_history(), encode_snapshot_meta(meta));
-        header.snapshot_bytes = snapshot::encoded_len(&view, &extra);
+        let (view, extra) = (view.without_history().blocking(), encode_snapshot_meta(meta));
+        header.snapshot_bytes = snapshot::encoded_len(&view, &extra, Form::Backup);
         let line = serde_json::to_string(&header).map_err(io::Error::other)?;
         let header_lines = format!("{line}\n{:08x}\n", crc32c::crc32c(line.as_bytes())).into();
         Ok(Self { header, header_lines, view, extra })
@@ -130,9 +133,11 @@ impl Backup {
         self.header.snapshot_bytes.saturating_add(self.header_lines.len() as u64)
     }
 
-    /// Its bytes, in chunks. Later writes do not change them.
-    pub fn chunks(&self) -> impl Iterator<Item = Bytes> + Send + '_ {
-        std::iter::once(self.header_lines.clone()).chain(snapshot::encode(&self.view, &self.extra))
+    /// Its bytes, in chunks. Later writes do not change them. Blocks.
+    pub fn chunks(&self) -> impl Iterator<Item = io::Result<Bytes>> + Send + '_ {
+        let state = snapshot::encode(&self.view, &self.extra, Form::Backup);
+        std::iter::once(Ok(self.header_lines.clone()))
+            .chain(state.map(|it| it.map_err(io::Error::other)))
     }
 }
 
@@ -166,7 +171,7 @@ impl Backup {
     }
 
     /// A backup from the files of a stopped node, with all entries of its log. `None` if it has no
-    /// entry.
+    /// entry. With `salvage`, it leaves out the keys whose values are damaged.
     ///
     /// # Errors
     /// The files are unreadable, corrupt or in an unsupported format.
@@ -175,8 +180,9 @@ impl Backup {
         identity: &Identity,
         data_dir: &Path,
         log_dir: &Path,
+        salvage: Option<&mut Salvage>,
     ) -> Result<Option<Self>, StartError> {
-        let (meta, state) = replay_files(&*os.disk, data_dir, log_dir)?;
+        let (meta, state) = replay_files(os, (data_dir, log_dir), salvage)?;
         let view = state.view();
         let Some(Position { term, index }) = view.applied() else { return Ok(None) };
         let header = BackupHeader {
@@ -234,33 +240,23 @@ impl BackupHeader {
     }
 }
 
-/// Reads and verifies a whole backup.
-///
-/// # Errors
-/// Returns an error if reading fails, or if the input is not a backup, is corrupt, or has an
-/// unsupported format.
-pub fn read_and_verify(mut reader: impl BufRead) -> Result<VerifiedBackup, BackupError> {
-    let (header, _) = read_header(&mut reader)?;
-    read_state(reader, header)
-}
-
-/// Like [`read_and_verify`], without the memory for the state: see [`snapshot::verify`].
+/// Verifies a whole backup without the memory for the state: see [`snapshot::verify`].
 pub fn verify(reader: impl Read) -> Result<BackupSummary, BackupError> {
     let mut reader = BufReader::with_capacity(READ_BYTES, reader);
     let (header, header_bytes) = read_header(&mut reader)?;
-    let (state, _) = snapshot::verify(reader)?;
+    let (state, _) = snapshot::verify(reader, Form::Backup)?;
     header.check_content(state.applied, state.keys)?;
     Ok(BackupSummary { bytes: header.snapshot_bytes.saturating_add(header_bytes), header, state })
 }
 
 /// Like [`verify`], for the chunks of a backup.
-pub fn verify_chunks(chunks: impl Iterator<Item = Bytes>) -> Result<(), BackupError> {
+pub fn verify_chunks(chunks: impl Iterator<Item = io::Result<Bytes>>) -> Result<(), BackupError> {
     struct ChunkReader<I>(Bytes, I);
 
-    impl<I: Iterator<Item = Bytes>> Read for ChunkReader<I> {
+    impl<I: Iterator<Item = io::Result<Bytes>>> Read for ChunkReader<I> {
         fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
             if self.0.is_empty() {
-                self.0 = self.1.next().unwrap_or_default();
+                self.0 = self.1.next().transpose()?.unwrap_or_default();
             }
             (&mut self.0).reader().read(buffer)
         }
@@ -269,7 +265,7 @@ pub fn verify_chunks(chunks: impl Iterator<Item = Bytes>) -> Result<(), BackupEr
     verify(ChunkReader(Bytes::new(), chunks)).map(drop)
 }
 
-/// The first step of [`read_and_verify`]. Returns the header, and its length in bytes.
+/// Returns the header, and its length in bytes.
 pub fn read_header(mut reader: impl BufRead) -> Result<(BackupHeader, u64), BackupError> {
     let line = read_line(&mut reader)?;
     if !line.starts_with(format!("{{\"format\":\"{FORMAT}\"").as_bytes()) {
@@ -292,12 +288,13 @@ pub fn read_header(mut reader: impl BufRead) -> Result<(BackupHeader, u64), Back
     Ok((serde_json::from_slice(&line).map_err(corrupt)?, length))
 }
 
-/// The second step of [`read_and_verify`].
+/// Reads and verifies what follows the header.
 pub fn read_state(
     reader: impl BufRead,
     header: BackupHeader,
+    values: &mut dyn ValueSink,
 ) -> Result<VerifiedBackup, BackupError> {
-    let (state, extra) = snapshot::decode_with_join(reader, u64::MAX, process::run_in_parallel)?;
+    let (state, extra) = snapshot::import(reader, values, process::run_in_parallel)?;
     let meta = decode_snapshot_meta(extra.clone().into());
     let meta = meta.map_err(|error| BackupError::InvalidHeader(error.to_string()))?;
     let view = state.current();
@@ -306,10 +303,16 @@ pub fn read_state(
     {
         return Err(BackupError::Mismatch("index"));
     }
-    if snapshot::encoded_len(view, &extra) != header.snapshot_bytes {
+    if snapshot::encoded_len(view, &extra, Form::Backup) != header.snapshot_bytes {
         return Err(BackupError::Mismatch("length"));
     }
     Ok(VerifiedBackup { header, state })
+}
+
+#[cfg(any(test, feature = "test-util"))]
+pub(crate) fn read_and_verify(mut reader: impl BufRead) -> Result<VerifiedBackup, BackupError> {
+    let (header, _) = read_header(&mut reader)?;
+    read_state(reader, header, &mut bitacora_state::DiscardValues::default())
 }
 
 /// A line without its newline. An error if there is no newline.
@@ -349,7 +352,7 @@ mod tests {
                 command: Command::put_all(pairs.into_iter().map(pair).collect()),
             };
             let at = Position { term: Term::new(3), index: Index::new(index) };
-            state.apply(at, Some(proposal));
+            state.apply(at, Some(proposal)).unwrap();
         }
         let url = "http://127.0.0.1:5000".parse().unwrap();
         let node = MemberNode::new("node1".parse().unwrap(), url);
@@ -374,7 +377,7 @@ mod tests {
             members: vec!["node1".to_owned()],
         };
         let backup = Backup::new(header, state.view(), &meta).unwrap();
-        let bytes: Vec<u8> = backup.chunks().flat_map(|chunk| chunk.to_vec()).collect();
+        let bytes: Vec<u8> = backup.chunks().flat_map(|chunk| chunk.unwrap()).collect();
         assert_eq!(bytes.len() as u64, backup.encoded_len());
         bytes
     }

@@ -12,9 +12,11 @@
 
 use std::path::Path;
 
+use bitacora_config::LogConfig;
 use bitacora_os::Os;
 use bitacora_peer::envelope::NodeIdentity;
 use bitacora_state::State;
+use bitacora_storage::{Import, Storage};
 use bitacora_types::{ClusterId, Index, NodeName, NodeUrl, Position, RaftId, Term};
 
 use crate::identity::{self, Identity, InitialMember};
@@ -73,11 +75,21 @@ pub struct RestoreTarget<'a> {
     pub index: Index,
 }
 
-/// Durably restores a backup into an empty data directory.
+/// Prepares an empty data directory for the large values of a backup: see [`Storage::import`].
+pub fn create_storage(os: &Os, data_dir: &Path) -> std::io::Result<Storage> {
+    let storage = Storage::open(os, data_dir, LogConfig::default().table_bytes)?;
+    storage.recover().map(|()| storage)
+}
+
+/// Durably restores a state, whose large values are in the data directory already.
 ///
 /// # Errors
 /// Returns an error if the log, the snapshot or the identity cannot be written.
-pub fn restore(os: &Os, state: &State, target: &RestoreTarget<'_>) -> Result<Identity, StartError> {
+pub fn restore(
+    os: &Os,
+    (state, values): (&State, Import<'_>),
+    target: &RestoreTarget<'_>,
+) -> Result<Identity, StartError> {
     let identity = Identity {
         cluster: ClusterId::from_bytes(os.random.next_bytes16()),
         name: target.name.clone(),
@@ -92,7 +104,6 @@ pub fn restore(os: &Os, state: &State, target: &RestoreTarget<'_>) -> Result<Ide
         }],
     };
     let node = FirstNode {
-        data_dir: target.data_dir,
         log_dir: target.log_dir,
         address: NodeIdentity { cluster: identity.cluster, node: FIRST_NODE_ID },
         member: MemberNode::new(target.name.clone(), target.url.clone()),
@@ -100,7 +111,7 @@ pub fn restore(os: &Os, state: &State, target: &RestoreTarget<'_>) -> Result<Ide
     let term = state.current().applied().map_or(Term::new(1), |applied| applied.term);
     let (last, mut state) = (Position { term, index: target.index }, state.clone());
     state.start_new_cluster(last);
-    write_initial_files(os, node, last, &state.view())?;
+    write_initial_files(os, node, last, (&state.view(), values))?;
     identity::save(&*os.disk, target.data_dir, &identity)?;
     Ok(identity)
 }
@@ -114,7 +125,6 @@ mod tests {
 
     use super::super::backup::{self, VerifiedBackup};
     use super::*;
-    use crate::identity::{SNAPSHOT_SUFFIX, SNAPSHOTS_DIR};
 
     const SAMPLE: &[u8] = include_bytes!("../../../../tests/data/formats/backup.bin");
 
@@ -127,12 +137,12 @@ mod tests {
             url: "http://127.0.0.1:5000".parse().unwrap(),
             index: Index::new(1 << 40),
         };
-        restore(&os, &contents.state, &target)
+        restore(&os, (&contents.state, create_storage(&os, target.data_dir)?.import()), &target)
     }
 
     fn snapshots(disk: &MemDisk) -> usize {
-        let names = disk.list(&Path::new("/data").join(SNAPSHOTS_DIR)).unwrap();
-        names.iter().filter(|name| name.ends_with(SNAPSHOT_SUFFIX)).count()
+        let names = disk.list(Path::new("/data/state")).unwrap();
+        names.iter().filter(|name| name.ends_with("checkpoint")).count()
     }
 
     fn is_refused(disk: &MemDisk) -> bool {
@@ -171,7 +181,7 @@ mod tests {
         restore_on(&complete, &contents).unwrap();
         assert_eq!(snapshots(&complete), 1);
         // The files that exist after each step that follows the log.
-        let kinds: [&[&str]; 3] = [&["identity"], &["identity", "snap"], &["identity", "segment"]];
+        let kinds: [&[&str]; 3] = [&["identity"], &["identity", "state"], &["identity", "segment"]];
         for gone in kinds {
             let disk = MemDisk::new();
             for (path, _) in complete.all_file_contents() {
@@ -184,7 +194,7 @@ mod tests {
         }
         // A lock and incomplete files do not count.
         let disk = MemDisk::new();
-        for path in ["/data/lock", "/data/log/1.tmp", "/data/snapshots/building.tmp"] {
+        for path in ["/data/lock", "/data/log/1.tmp", "/data/state/manifest.tmp"] {
             disk.put(Path::new(path), b"");
         }
         assert!(!is_refused(&disk));

@@ -9,6 +9,7 @@
 //!   refuses writes that do not fit into its existing log files. If these files were full, it could
 //!   not even store a vote.
 
+mod retention;
 mod tracker;
 
 use std::path::PathBuf;
@@ -38,8 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const LOW_SPACE_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a leader asks the other voters for their disk space.
 const PEER_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Recent changes are part of each snapshot. They may use the free space divided by this.
-const CHANGES_SPACE_DIVISOR: u64 = 8;
+
 /// The log is purged when it can write fewer files than this before writes are refused. Two of them
 /// are allocated in advance, and the others last until the snapshot is complete.
 const PURGE_MARGIN_SEGMENTS: u64 = 4;
@@ -118,6 +118,7 @@ impl DiskSpaceMonitor {
     pub(super) async fn start_monitoring(&self) {
         self.poll_local_disk().await;
         self.spawn_peer_poller();
+        self.spawn_maintenance();
         let this = self.clone();
         let stop = self.raft.context().tasks.stop_token();
         let task = async move {
@@ -127,7 +128,7 @@ impl DiskSpaceMonitor {
                 if before.level != now.level {
                     log_level_change(before, now);
                 }
-                this.raft.set_history_limit(now.free / CHANGES_SPACE_DIVISOR);
+
                 this.update_write_capacity();
                 if this.needs_space(now) {
                     this.snapshot_to_free_space(&mut snapshot).await;
@@ -147,10 +148,13 @@ impl DiskSpaceMonitor {
     }
 
     async fn poll_local_disk(&self) -> (DiskSpace, DiskSpace) {
-        let (space, view) = (self.space.clone(), self.raft.view());
+        let (space, reserve) = (
+            self.space.clone(),
+            self.raft.with_state(|state| self.raft.storage().reserve_bytes(state)),
+        );
         let metrics = self.raft.context().metrics.clone();
         let wal = self.raft.wal().clone();
-        let poll = move || space.poll(&view, &metrics, &wal);
+        let poll = move || space.poll(reserve, &metrics, &wal);
         let polled = self.raft.context().tasks.spawn_blocking("disk-space", poll).await;
         polled.unwrap_or_else(|_| (self.local_space(), self.local_space()))
     }

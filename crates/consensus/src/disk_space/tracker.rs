@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex};
 use bitacora_config::LogConfig;
 use bitacora_os::disk::{Disk, DiskHealth};
 use bitacora_os::lock;
-use bitacora_state::{StateView, snapshot};
+
 use bitacora_telemetry::Metrics;
 use bitacora_types::NodeName;
 
@@ -82,6 +82,11 @@ impl SpaceTracker {
         }
     }
 
+    /// The size of the file system. Blocks.
+    pub(super) fn volume_bytes(&self) -> u64 {
+        self.disk.space(&self.dir).map_or(u64::MAX, |space| space.size)
+    }
+
     /// The result of the last check.
     pub(super) fn current(&self) -> DiskSpace {
         *lock(&self.latest)
@@ -101,13 +106,14 @@ impl SpaceTracker {
     /// its free space, the previous result stays. Blocks.
     pub(super) fn poll(
         &self,
-        view: &StateView,
+        storage_reserve_bytes: u64,
         metrics: &Metrics,
         wal: &bitacora_wal::Handle,
     ) -> (DiskSpace, DiskSpace) {
-        let snapshot = snapshot::encoded_len(view, &[]);
-        let needed =
-            self.segment_size_bytes.saturating_mul(RESERVE_SEGMENTS).saturating_add(snapshot);
+        let needed = self
+            .segment_size_bytes
+            .saturating_mul(RESERVE_SEGMENTS)
+            .saturating_add(storage_reserve_bytes);
         let reserve =
             self.reserve_min_bytes.max(needed).max(self.refused_bytes.load(Ordering::Relaxed));
         let found = self.free_bytes(reserve.saturating_add(self.segment_size_bytes), wal);

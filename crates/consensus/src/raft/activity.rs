@@ -65,8 +65,12 @@ impl Raft {
     }
 
     fn write_timeline(&self, position: Position, phases: WritePhases) -> WriteTimeline {
-        let (acks, quorum) =
-            self.voter_acks(&CommittedProposal { position, outcome: Outcome::Noop, phases });
+        let (acks, quorum) = self.voter_acks(&CommittedProposal {
+            bytes: 0,
+            position,
+            outcome: Outcome::Noop,
+            phases,
+        });
         let with_sending = |ack: Ack| {
             let sent = ack.latency.and(self.inner.followers.sent_at(ack.member.node, position));
             (ack, sent.map(|at| at.saturating_sub(phases.proposed_at)))

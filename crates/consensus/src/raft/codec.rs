@@ -377,7 +377,14 @@ mod tests {
 
     fn chunk() -> SnapshotChunk {
         let bytes = Bytes::from_static(b"part");
-        SnapshotChunk { vote: vote(true), meta: meta(), offset: 512, total: 1024, bytes }
+        SnapshotChunk {
+            fingerprint: 0,
+            vote: vote(true),
+            meta: meta(),
+            offset: 512,
+            total: 1024,
+            bytes,
+        }
     }
 
     fn messages() -> Vec<(&'static str, Bytes)> {
@@ -593,7 +600,7 @@ mod tests {
         ) {
             prop_assert_eq!(decode_snapshot_meta(encode_snapshot_meta(&meta)), Ok(meta.clone()));
             let bytes = Bytes::from(part);
-            let chunk = SnapshotChunk { vote, meta, offset: term, total: term + 7, bytes };
+            let chunk = SnapshotChunk { fingerprint: 0, vote, meta, offset: term, total: term + 7, bytes };
             prop_assert_eq!(decode_chunk(encode_chunk(&chunk)), Ok(chunk));
             let first = previous.map_or(0, |id| id.index + 1);
             prop_assume!(first + 5 < INDEX_MAX);

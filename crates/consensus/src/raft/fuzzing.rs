@@ -4,14 +4,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bitacora_os::fake::MemDisk;
-use bitacora_state::State;
+
 use bytes::{Buf, Bytes};
 
 use super::codec;
 use super::network::messages;
-use super::snapshot::files::SnapshotStore;
+use super::snapshot::files::recover_on;
 use super::snapshot::receive::{ChunkOutcome, SnapshotReceiver};
-use crate::identity::SNAPSHOTS_DIR;
 
 /// The next piece of the input: its length, then its bytes. If the input is too short: the rest.
 pub(crate) fn take_length_prefixed<'a>(input: &mut &'a [u8]) -> &'a [u8] {
@@ -86,37 +85,25 @@ pub(crate) fn check_message(kind: u8, body: &Bytes) {
     }
 }
 
-/// The state in a node's newest snapshot, if `bytes` are a snapshot.
-pub(crate) fn load_as_snapshot(bytes: &[u8]) -> Option<State> {
-    let disk = MemDisk::new();
-    let dir = Path::new("data").join(SNAPSHOTS_DIR);
-    disk.put(&dir.join("00000000000000000001-00000000000000000001.snap"), bytes);
-    let (_, found) = SnapshotStore::open(Arc::new(disk), Path::new("data"), u64::MAX).ok()?;
-    found.map(|(_, state)| state)
-}
-
 /// Takes chunks of snapshots, one after the other, as a follower does.
 pub(crate) fn check_snapshot_receive(mut input: &[u8]) {
     let disk = MemDisk::new();
-    let Ok((snapshots, _)) =
-        SnapshotStore::open(Arc::new(disk.clone()), Path::new("data"), u64::MAX)
-    else {
+    let Ok((snapshots, _)) = recover_on(Arc::new(disk.clone()), Path::new("data")) else {
         return;
     };
-    let receiver = SnapshotReceiver::new(snapshots.clone(), std::time::Duration::ZERO);
+    let receiver = SnapshotReceiver::new(snapshots.clone());
     while !input.is_empty() {
         let message = Bytes::copy_from_slice(take_length_prefixed(&mut input));
         let Ok(chunk) = messages::decode_chunk(message) else { continue };
-        let Ok(ChunkOutcome::Complete(file, _)) = receiver.receive_chunk(&chunk) else { continue };
-        assert_eq!(file.length(), chunk.total, "a complete snapshot has the announced length");
+        let Ok(ChunkOutcome::Complete(file, _)) = receiver.receive_chunk(&chunk, true) else {
+            continue;
+        };
+
         let unlimited = bitacora_admission::ProcessMemory::new(0, || None);
         let Ok(file) = file.into_decoded(&chunk.meta, &unlimited, &|_| Ok(())) else { continue };
-        assert!(
-            snapshots.install(&chunk.meta, &file).is_ok(),
-            "a decoded snapshot can be installed"
-        );
+        assert!(file.install(&snapshots).is_ok(), "a decoded snapshot can be installed");
     }
     drop(receiver);
-    let again = SnapshotStore::open(Arc::new(disk), Path::new("data"), u64::MAX);
+    let again = recover_on(Arc::new(disk), Path::new("data"));
     assert!(again.is_ok(), "a node starts after it has received and installed snapshots");
 }

@@ -33,7 +33,10 @@ pub use self::node::{CommittedProposal, DiskBacklog, Raft};
 pub(crate) use self::storage::initial_files::{FirstNode, write_initial_files};
 pub use self::storage::log_reader::{EntryKind, LogEntry};
 pub use self::storage::outcome_capture::OutcomeCapture;
+pub use self::storage::replay::Salvage;
 pub(crate) use self::storage::replay::replay_files;
+pub use self::storage::state_machine::BlockedApply;
+
 #[cfg(test)]
 pub(crate) use self::types::Membership;
 #[cfg(any(test, feature = "test-util"))]

@@ -7,14 +7,15 @@
 //!   (`error`).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bitacora_config::LogConfig;
 use bitacora_os::lock;
 use bitacora_state::command::Outcome;
 use bitacora_state::{StateHash, StateView};
+use bitacora_storage::Storage;
 use bitacora_telemetry::TraceContext;
 use bitacora_types::{Index, Position, RaftId, Term};
 use bytes::Bytes;
@@ -36,7 +37,7 @@ use super::read_barrier::ReadBarriers;
 use super::snapshot::receive::SnapshotReceiver;
 use super::storage::log_storage::LogStorage;
 use super::storage::outcome_capture::OutcomeCapture;
-use super::storage::state_machine::StateMachine;
+use super::storage::state_machine::{BlockedApply, StateMachine, can_retry};
 use super::types::{Payload, SnapshotMeta, StoredMembership, TypeConfig, position};
 use super::write_phases::RecentWrites;
 use super::write_phases::WritePhases;
@@ -98,6 +99,8 @@ pub struct CommittedProposal {
     pub outcome: Outcome,
     /// When it reached each step.
     pub phases: WritePhases,
+    /// Its encoded length.
+    pub bytes: u64,
 }
 
 /// Entries that are in a node's log and wait for disks.
@@ -124,6 +127,7 @@ impl Raft {
         let Some(_in_flight) = self.inner.gate.try_enter() else {
             return Err(ProposeError::transferring_leadership());
         };
+        let length = bytes.len() as u64;
         let payload = Payload { bytes, trace: trace.map(Box::new) };
         let proposed_at = self.now();
         let (responder, decided) = ProgressResponder::complete_only();
@@ -133,7 +137,7 @@ impl Raft {
         let written = decided.await.map_err(gone)??;
         let position = position(written.log_id);
         let phases = self.record_phases(position, proposed_at);
-        Ok(CommittedProposal { position, outcome: written.data, phases })
+        Ok(CommittedProposal { position, outcome: written.data, phases, bytes: length })
     }
 
     /// The phases of a write that was just applied. Also records them.
@@ -469,9 +473,37 @@ impl Raft {
         self.with_state(StateView::estimated_bytes)
     }
 
-    /// Sets the memory that the history may take, if its part of `memory_max_bytes` has that much.
-    pub(crate) fn set_history_limit(&self, max_bytes: u64) {
-        self.inner.machine.set_history_limit(max_bytes);
+    /// The files of the state.
+    pub fn storage(&self) -> &Arc<Storage> {
+        self.inner.machine.storage()
+    }
+
+    /// Changes the files on another thread, and lets the state read from the new ones. `None` if that
+    /// may succeed later. An error must stop the node.
+    pub(crate) async fn write_storage<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        write: impl FnOnce(&Storage) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<Option<T>> {
+        let storage = self.storage().clone();
+        let written = self.context().tasks.spawn_blocking(name, move || write(&storage)).await;
+        self.inner.machine.attach_tables();
+        match written.map_err(io::Error::other)? {
+            Err(error) if can_retry(&error) => Ok(None),
+            written => {
+                written.map(Some).inspect_err(|error| self.context().health.report_failure(error))
+            }
+        }
+    }
+
+    /// Changes before this time have expired.
+    pub(crate) fn expired_unix_ms(&self) -> u64 {
+        self.inner.machine.expired_unix_ms()
+    }
+
+    /// Why this node does not apply the next entry, if it cannot.
+    pub fn blocked_apply(&self) -> Option<BlockedApply> {
+        self.inner.machine.blocked()
     }
 
     /// Bytes of proposals applied since the last snapshot.
@@ -480,8 +512,8 @@ impl Raft {
     }
 
     /// Whether it is time for a snapshot, given the free space on the disk.
-    pub(crate) fn is_snapshot_due(&self, log: &LogConfig, space: DiskSpace) -> bool {
-        self.inner.machine.is_snapshot_due(log, space)
+    pub(crate) fn is_snapshot_due(&self, space: DiskSpace) -> bool {
+        self.inner.machine.is_snapshot_due(space)
     }
 
     /// After a failure: whether a received snapshot was stored without loading it, because it does
@@ -540,6 +572,7 @@ impl Raft {
         if let Err(error) = self.inner.openraft.shutdown().await {
             tracing::warn!(event = "shutdown", %error, "consensus did not stop cleanly");
         }
+        self.storage().close();
         self.inner.context.has_stopped.send_replace(true);
     }
 }

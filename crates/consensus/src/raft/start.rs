@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use bitacora_os::process;
 use bitacora_state::{State, StateView};
+use bitacora_storage::Storage;
+use bitacora_types::Index;
 use futures_util::TryStreamExt;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{RaftLogReader, SnapshotPolicy};
@@ -22,7 +24,7 @@ use super::network::transfer::IncomingTransfers;
 use super::node::{Inner, Openraft, Raft};
 use super::proposal_gate::ProposalGate;
 use super::read_barrier::ReadBarriers;
-use super::snapshot::files::{self, SnapshotStore};
+use super::snapshot::files;
 use super::snapshot::receive::SnapshotReceiver;
 use super::storage::log_storage::LogStorage;
 use super::storage::state_machine::StateMachine;
@@ -42,16 +44,12 @@ impl Raft {
     ) -> Result<Self, StartError> {
         let (addresses, followers) =
             (Arc::new(AddressBook::default()), Arc::new(ProgressTracker::default()));
-        let (snapshots, restored) = open_snapshots(&context, data_dir).await?;
-        let has = restored.as_ref().and_then(|(meta, _)| meta.last_log_id);
-        if let Some(purged) = wal.bounds().purged
-            && has.is_none_or(|has| has.index < purged.get())
-        {
-            return Err(StartError::NoSnapshot(purged));
-        }
-        let machine = StateMachine::new(snapshots.clone(), restored, context.clone());
+        let (storage, restored) = open_storage(&context, data_dir, wal.bounds().purged).await?;
+        let has = restored.0.last_log_id;
+        let machine = StateMachine::new(storage.clone(), restored, context.clone());
         let mut log = LogStorage {
             wal,
+            hides_commit_hint: false,
             backoff: Arc::default(),
             followers: followers.clone(),
             context: context.clone(),
@@ -59,8 +57,11 @@ impl Raft {
         if let Some(covered) = has.filter(|_| log.wal.has_unreadable_entries()) {
             log.purge(covered).await?;
         }
-        let replayed = replay(log.clone(), machine.clone()).await;
-        replayed.map_err(|error| StartError::Raft(error.to_string()))?;
+        match replay(log.clone(), machine.replaying()).await {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => log.hides_commit_hint = true,
+            replayed => replayed.map_err(|error| StartError::Raft(error.to_string()))?,
+        }
+        machine.spawn_flusher();
         let state_bytes = machine.with_state(StateView::estimated_bytes);
         // The last writes take a full state slightly beyond its limit.
         if state_bytes - state_bytes / 8 > context.state_max_bytes {
@@ -91,7 +92,7 @@ impl Raft {
                 gate: ProposalGate::default(),
                 confirmations: ReadBarriers::default(),
                 read_index_requests: ReadBarriers::default(),
-                incoming: SnapshotReceiver::new(snapshots, context.os.clock.monotonic()),
+                incoming: SnapshotReceiver::new(storage),
                 transfers: IncomingTransfers::default(),
                 recent_writes: RecentWrites::default(),
             }),
@@ -112,17 +113,25 @@ async fn replay(mut log: LogStorage, mut machine: StateMachine) -> io::Result<()
 }
 
 /// Reads the newest snapshot. That may take long, so it does not run on the runtime's thread.
-async fn open_snapshots(
+/// `purged`: the last entry that the log no longer has.
+async fn open_storage(
     context: &Arc<Context>,
     data_dir: &Path,
-) -> Result<(SnapshotStore, Option<(SnapshotMeta, State)>), StartError> {
-    let (disk, data_dir) = (context.os.disk.clone(), data_dir.to_owned());
-    let (max_bytes, shared) = (context.history.total_bytes, context.clone());
+    purged: Option<Index>,
+) -> Result<(Arc<Storage>, (SnapshotMeta, State)), StartError> {
+    let (shared, data_dir) = (context.clone(), data_dir.to_owned());
     let open = move || {
-        if let Some((_, file)) = files::newest(&*disk, &data_dir, 0)? {
-            file.report_if_oversized(&shared);
+        let (storage, meta) = files::open(&shared.os, &data_dir, shared.log.table_bytes)?;
+        if let Some(purged) = purged
+            && meta.last_log_id.is_none_or(|has| has.index < purged.get())
+        {
+            return Err(StartError::NoSnapshot(purged));
         }
-        process::run_at_low_priority(|| SnapshotStore::open(disk, &data_dir, max_bytes))
+        shared.report_if_oversized(storage.snapshot().map_or(0, |it| it.state_bytes()));
+        let state = process::run_at_low_priority(|| storage.load());
+        let state = state.map_err(|error| files::checkpoint_error(&storage, &error))?;
+        storage.recover()?;
+        Ok((Arc::new(storage), (meta, state)))
     };
     let opened = context.tasks.spawn_blocking("snapshot-open", open).await;
     opened.map_err(io::Error::other)?

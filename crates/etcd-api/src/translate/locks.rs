@@ -2,7 +2,7 @@
 
 use bitacora_state::command::txn::{Condition, Field, Operand, Relation, Txn, TxnOp};
 use bitacora_state::command::{Command, Expiry, Precondition};
-use bitacora_types::{Index, Key, KeyEntry, ValidationError, Value};
+use bitacora_types::{Index, IndexEntry, Key, ValidationError, Value};
 
 use super::range::to_lease_id;
 use crate::proto::compare::CompareTarget;
@@ -25,7 +25,7 @@ impl CampaignRequest {
 
 /// Takes a key out of its queue, unless it was set again after `set_at`: the client may have called
 /// another node, and have the lock now. With `ahead`, only while that key is still queued.
-pub fn dequeue_command(key: &Key, set_at: Index, ahead: Option<&(Key, KeyEntry)>) -> Command {
+pub fn dequeue_command(key: &Key, set_at: Index, ahead: Option<&(Key, IndexEntry)>) -> Command {
     let has = |key: &Key, field, index: Index| Condition {
         keys: key.into(),
         relation: Relation::Equal,

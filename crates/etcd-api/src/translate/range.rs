@@ -3,7 +3,9 @@
 use std::cmp::Ordering;
 
 use bitacora_state::command::txn::KeyRange;
-use bitacora_types::{Index, Key, KeyEntry, LeaseId};
+use bitacora_state::{RangeItem, ReadError, Values};
+use bitacora_types::{Index, IndexEntry, Key, KeyEntry, KeyMetadata, LeaseId};
+use prost::Message;
 
 use crate::errors::{EMPTY_KEY, EtcdError, UNKNOWN_OPTION};
 use crate::proto::range_request::{SortOrder, SortTarget};
@@ -39,53 +41,72 @@ pub fn revision_index(revision: i64) -> Option<Index> {
     u64::try_from(revision).ok().filter(|revision| *revision > 0).map(Index::new)
 }
 
+/// A key with its metadata and its value.
+pub fn to_key_value(key: &Key, entry: &KeyEntry) -> KeyValue {
+    KeyValue { value: entry.value().as_bytes().to_vec(), ..without_value(key, entry.metadata()) }
+}
+
+/// The length of a field with so many bytes in protobuf, if its number is below 16.
+pub fn field_len(bytes: usize) -> usize {
+    1 + prost::length_delimiter_len(bytes) + bytes
+}
+
+/// The length of a field with this key and a value of this length in protobuf.
+pub fn key_value_len(key: &Key, metadata: KeyMetadata, value_len: usize) -> usize {
+    field_len(
+        without_value(key, metadata).encoded_len()
+            + if value_len == 0 { 0 } else { field_len(value_len) },
+    )
+}
+
 /// A key with its metadata.
-pub fn to_key_value(key: &Key, entry: &KeyEntry, keys_only: bool) -> KeyValue {
-    let metadata = entry.metadata();
-    let value = if keys_only { Vec::new() } else { entry.value().as_bytes().to_vec() };
+pub fn without_value(key: &Key, metadata: KeyMetadata) -> KeyValue {
     KeyValue {
         key: key.as_bytes().to_vec(),
         create_revision: to_i64(metadata.create_index.get()),
         mod_revision: to_i64(metadata.modify_index.get()),
         version: to_i64(metadata.version),
-        value,
+        value: Vec::new(),
         lease: metadata.lease.map_or(0, lease_number),
     }
 }
 
-/// The keys that a request selects from a range. Nothing is copied yet.
-pub struct Selection<'a> {
-    items: Vec<(&'a Key, &'a KeyEntry)>,
+/// The keys that a request selects from a range. No value is loaded yet.
+#[derive(Default)]
+pub struct Selection {
+    pub items: Vec<(Key, IndexEntry)>,
+    /// How many more keys follow `items`, which were only measured.
+    pub rest_count: usize,
+    /// Their length in protobuf.
+    pub rest_len: usize,
+    /// The memory that a response with `items` takes, roughly.
+    pub estimated_bytes: usize,
     keys_only: bool,
     more: bool,
     count: i64,
 }
 
-impl Selection<'_> {
-    /// The memory that the response takes, roughly.
-    pub fn estimated_bytes(&self) -> usize {
-        let size = |(key, entry): &(&Key, &KeyEntry)| {
-            let value = if self.keys_only { 0 } else { entry.value().as_bytes().len() };
-            key.as_bytes().len().saturating_add(value).saturating_add(ITEM_BYTES)
-        };
-        self.items.iter().map(size).sum()
-    }
-
-    /// The response without its header and its keys, and the keys, which share their values with
-    /// the state.
-    pub fn detach(self) -> (RangeResponse, Vec<(Key, KeyEntry)>) {
-        let items = self.items.iter().map(|(key, entry)| ((*key).clone(), (*entry).clone()));
-        let items = items.collect();
-        (Self { items: Vec::new(), ..self }.response(), items)
+impl Selection {
+    /// The response without its header and its keys.
+    pub fn head(&self) -> RangeResponse {
+        RangeResponse { more: self.more, count: self.count, ..RangeResponse::default() }
     }
 
     /// The response without its header.
-    pub fn response(self) -> RangeResponse {
-        let Self { items, keys_only, more, count } = self;
-        let kvs = items.into_iter().map(|(key, entry)| to_key_value(key, entry, keys_only));
-        RangeResponse { header: None, kvs: kvs.collect(), more, count }
+    pub fn response(&self, values: &Values) -> Result<RangeResponse, ReadError> {
+        let kvs = self.items.iter().map(|(key, entry)| {
+            Ok(if self.keys_only {
+                without_value(key, entry.metadata())
+            } else {
+                to_key_value(key, &values.load(key, entry)?)
+            })
+        });
+        Ok(RangeResponse { kvs: kvs.collect::<Result<_, _>>()?, ..self.head() })
     }
 }
+
+/// A key that may be selected, with its value if the keys are sorted by it.
+type Candidate = (Key, IndexEntry, Option<KeyEntry>);
 
 impl RangeRequest {
     /// The keys that the request asks for.
@@ -103,52 +124,87 @@ impl RangeRequest {
         revision_index(self.revision)
     }
 
-    /// Chooses and sorts some of the keys that were found, which come in order. Regularly calls
-    /// `check` with the bytes that the choice takes so far.
-    ///
-    /// # Errors
-    /// Those of `check`.
-    pub fn select<'a, E>(
-        &self,
-        found: impl Iterator<Item = (&'a Key, &'a KeyEntry)>,
-        mut check: impl FnMut(usize) -> Result<(), E>,
-    ) -> Result<Selection<'a>, E> {
-        let limit = usize::try_from(self.limit).ok().filter(|limit| *limit > 0);
-        let descends = self.sort_order() == SortOrder::Descend;
-        let is_sorted = self.sort_target() == SortTarget::Key && !descends;
-        // One more shows that there are more.
-        let needed = limit.map_or(usize::MAX, |limit| limit.saturating_add(1));
-        let keep_first = |items: &mut Vec<_>| {
-            items.sort_by(|one, other| {
-                let order = self.compare(*one, *other);
-                if descends { order.reverse() } else { order }
-            });
-            items.truncate(needed);
-        };
-        let (mut count, mut items) = (0_u64, Vec::new());
-        for (key, entry) in found {
-            count = count.saturating_add(1);
-            let is_complete = self.count_only || (is_sorted && items.len() >= needed);
-            if !is_complete && self.matches_filters(entry) {
-                items.push((key, entry));
-            }
-            if count.is_multiple_of(CHECK_INTERVAL_KEYS) {
-                if items.len() / 2 >= needed {
-                    keep_first(&mut items);
-                }
-                // The vector doubles, and sorting needs a buffer.
-                check(3 * size_of_val(items.as_slice()))?;
-            }
-        }
-        if !is_sorted {
-            keep_first(&mut items);
-        }
-        let more = items.len() >= needed;
-        items.truncate(limit.unwrap_or(usize::MAX));
-        Ok(Selection { items, keys_only: self.keys_only, more, count: to_i64(count) })
+    /// The length of a key of the response in protobuf.
+    pub fn item_len(&self, key: &Key, entry: &IndexEntry) -> usize {
+        key_value_len(key, entry.metadata(), self.value_len(entry))
     }
 
-    fn matches_filters(&self, entry: &KeyEntry) -> bool {
+    fn value_len(&self, entry: &IndexEntry) -> usize {
+        if self.keys_only { 0 } else { entry.value_len() }
+    }
+
+    fn item_bytes(&self, key: &Key, entry: &IndexEntry) -> usize {
+        key.as_bytes().len() + self.value_len(entry) + ITEM_BYTES
+    }
+
+    /// Chooses and sorts some of the keys that were found, which come in order. If they need no sorting,
+    /// those after `keep_bytes` are only measured. Regularly calls `check` with the bytes that the
+    /// choice takes so far.
+    ///
+    /// # Errors
+    /// Those of `check`, `found` and `values`.
+    pub fn select<'a, E: From<ReadError>>(
+        &self,
+        found: impl Iterator<Item = Result<RangeItem<'a>, ReadError>>,
+        values: &Values,
+        keep_bytes: usize,
+        mut check: impl FnMut(usize) -> Result<(), E>,
+    ) -> Result<Selection, E> {
+        let limit =
+            usize::try_from(self.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+        let is_sorted =
+            self.sort_target() == SortTarget::Key && self.sort_order() != SortOrder::Descend;
+        let mut selection = Selection { keys_only: self.keys_only, ..Selection::default() };
+        let (mut count, mut matched, mut kept_bytes, mut loaded_bytes, mut items) =
+            (0_u64, 0, 0, 0, Vec::new());
+        for found in found {
+            let (key, entry) = found?;
+            count += 1;
+            if count.is_multiple_of(CHECK_INTERVAL_KEYS) || loaded_bytes > 0 {
+                // The vector doubles, and sorting needs a buffer.
+                check(3 * size_of_val(items.as_slice()) + loaded_bytes)?;
+            }
+            if self.count_only || (is_sorted && matched > limit) || !self.matches_filters(&entry) {
+                continue;
+            }
+            matched += 1;
+            if !is_sorted || kept_bytes <= keep_bytes {
+                let value =
+                    (self.sort_target() == SortTarget::Value).then(|| values.load(&key, &entry));
+                kept_bytes += self.item_bytes(&key, &entry);
+                items.push((key.into_owned(), entry.into_owned(), value.transpose()?));
+                loaded_bytes += items.last().map_or(0, loaded_len);
+            } else if matched <= limit {
+                selection.rest_count += 1;
+                selection.rest_len += self.item_len(&key, &entry);
+            }
+            if items.len() / 2 > limit {
+                self.keep_first(&mut items, limit);
+                loaded_bytes = items.iter().map(loaded_len).sum();
+            }
+        }
+        self.keep_first(&mut items, limit);
+        let estimated_bytes = items.iter().map(|(key, entry, _)| self.item_bytes(key, entry)).sum();
+        let items = items.into_iter().map(|(key, entry, _)| (key, entry)).collect();
+        Ok(Selection {
+            items,
+            estimated_bytes,
+            more: matched > limit,
+            count: to_i64(count),
+            ..selection
+        })
+    }
+
+    fn keep_first(&self, items: &mut Vec<Candidate>, limit: usize) {
+        let descends = self.sort_order() == SortOrder::Descend;
+        items.sort_by(
+            |one, other| if descends { self.compare(other, one) } else { self.compare(one, other) },
+        );
+        items.truncate(limit);
+    }
+
+    /// Whether a key is within the bounds on revisions.
+    pub fn matches_filters(&self, entry: &IndexEntry) -> bool {
         let metadata = entry.metadata();
         let is_within = |index: Index, min: i64, max: i64| {
             let index = to_i64(index.get());
@@ -158,16 +214,25 @@ impl RangeRequest {
             && is_within(metadata.create_index, self.min_create_revision, self.max_create_revision)
     }
 
-    fn compare(&self, one: (&Key, &KeyEntry), other: (&Key, &KeyEntry)) -> Ordering {
-        let [first, second] = [one, other].map(|(_, entry)| entry.metadata());
+    fn compare(&self, one: &Candidate, other: &Candidate) -> Ordering {
+        let [first, second] = [one, other].map(|(_, entry, _)| entry.metadata());
         match self.sort_target() {
-            SortTarget::Key => one.0.cmp(other.0),
+            SortTarget::Key => one.0.cmp(&other.0),
             SortTarget::Version => first.version.cmp(&second.version),
             SortTarget::Create => first.create_index.cmp(&second.create_index),
             SortTarget::Mod => first.modify_index.cmp(&second.modify_index),
-            SortTarget::Value => one.1.value().as_bytes().cmp(other.1.value().as_bytes()),
+            SortTarget::Value => {
+                let [first, second] =
+                    [one, other].map(|it| Some(it.2.as_ref()?.value().as_bytes()));
+                first.cmp(&second)
+            }
         }
     }
+}
+
+/// The memory of its value, unless the index shares it.
+fn loaded_len((_, entry, loaded): &Candidate) -> usize {
+    loaded.as_ref().and(entry.reference()).map_or(0, |_| entry.stored_len())
 }
 
 /// The lease with this number; `None` for 0, which stands for none.
@@ -182,14 +247,30 @@ pub const fn lease_number(lease: LeaseId) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use bitacora_types::{KeyMetadata, Value};
+    use bitacora_state::borrowed;
+    use bitacora_types::Value;
 
     use super::*;
 
-    fn entry(value: &str, [create, modify, version]: [u64; 3]) -> KeyEntry {
+    fn entry(value: &str, [create, modify, version]: [u64; 3]) -> IndexEntry {
         let (create_index, modify_index) = (Index::new(create), Index::new(modify));
         let metadata = KeyMetadata { create_index, modify_index, version, lease: None };
-        KeyEntry::new(Value::new(value).unwrap(), metadata)
+        IndexEntry::inline(Value::new(value).unwrap(), metadata)
+    }
+
+    /// Fails if the choice takes 2000 bytes.
+    fn select(
+        request: &RangeRequest,
+        all: &[(Key, IndexEntry)],
+        keep_bytes: usize,
+    ) -> Result<Selection, ReadError> {
+        let check = |bytes| if bytes < 2000 { Ok(()) } else { Err(ReadError::Removed) };
+        request.select(
+            all.iter().map(|(key, it)| Ok(borrowed((key, it)))),
+            &Values::default(),
+            keep_bytes,
+            check,
+        )
     }
 
     fn selection(request: &RangeRequest) -> (String, i64, bool) {
@@ -200,8 +281,10 @@ mod tests {
         ];
         let all = all.map(|(key, entry)| (Key::new(key).unwrap(), entry));
         let found =
-            request.select(all.iter().map(|(key, entry)| (key, entry)), |_| Ok::<_, ()>(()));
-        let found = found.unwrap().response();
+            select(request, &all, usize::MAX).unwrap().response(&Values::default()).unwrap();
+        let measured = select(request, &all, 0).unwrap();
+        let kept: usize = measured.items.iter().map(|(key, it)| request.item_len(key, it)).sum();
+        assert_eq!(measured.head().encoded_len() + kept + measured.rest_len, found.encoded_len());
         let keys = found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned());
         (keys.collect(), found.count, found.more)
     }
@@ -247,12 +330,11 @@ mod tests {
         let (sort_target, sort_order) = (SortTarget::Mod.into(), SortOrder::Descend.into());
         let newest = RangeRequest { sort_target, sort_order, limit: 3, ..Default::default() };
         let select = |request: &RangeRequest| {
-            let check = |bytes| if bytes < 1000 { Ok(()) } else { Err("too much") };
-            let found = request.select(all.iter().map(|(key, entry)| (key, entry)), check)?;
+            let found = select(request, &all, usize::MAX)?;
             Ok(found.items.into_iter().map(|(key, _)| key.clone()).collect::<Vec<_>>())
         };
         assert_eq!(select(&newest), Ok([499, 999, 498].map(key).to_vec()));
-        assert_eq!(select(&RangeRequest { limit: 0, ..newest }), Err("too much"));
+        assert_eq!(select(&RangeRequest { limit: 0, ..newest }), Err(ReadError::Removed));
     }
 
     #[test]

@@ -8,10 +8,10 @@ use std::fmt;
 pub struct Format(u8);
 
 impl Format {
-    /// A new cluster starts with this format. Lower numbers are from development builds.
-    pub const OLDEST: Self = Self(9);
+    /// A new cluster starts with this format. Lower numbers have all values in the snapshot.
+    pub const OLDEST: Self = Self(10);
     /// The newest format that this release reads.
-    pub const NEWEST: Self = Self(9);
+    pub const NEWEST: Self = Self(10);
 
     /// Any format, for example that of a peer with a newer release.
     pub const fn new(number: u8) -> Self {
@@ -55,8 +55,8 @@ impl fmt::Display for Format {
 pub enum UnsupportedFormat {
     /// Older than [`Format::OLDEST`].
     #[error(
-        "the format of a development build before 0.1.0, which this release cannot read. Use the \
-         build that wrote it, and copy the keys to a new cluster (docs/internals/formats.md)"
+        "the format of 0.1.0 or of an earlier build, which this release cannot read. Use the build \
+         that wrote it, and copy the keys to a new cluster (docs/internals/formats.md)"
     )]
     TooOld,
     /// Newer than [`Format::NEWEST`].

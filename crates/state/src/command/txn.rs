@@ -6,10 +6,13 @@
 use std::fmt;
 use std::ops::RangeBounds;
 
-use bitacora_types::{Index, KEY_MAX_BYTES, Key, KeyEntry, LeaseId, ValidationError, Value, names};
+use bitacora_types::{
+    Index, IndexEntry, KEY_MAX_BYTES, Key, KeyEntry, LeaseId, ValidationError, Value, names,
+};
 use imbl::OrdMap;
 
 use super::StateGrowth;
+use crate::values::Values;
 
 /// Maximum nesting depth of transactions.
 pub const NESTING_MAX: u32 = 8;
@@ -25,7 +28,7 @@ pub enum TxnKind {
     Tagged(u64),
     /// `POST /write`.
     Write,
-    /// Puts and deletes of distinct keys. No route makes it, but logs of format 9 may contain it.
+    /// Puts and deletes of distinct keys. No route makes it.
     Batch,
 }
 
@@ -143,13 +146,6 @@ pub enum Operand {
     Integer(i64),
 }
 
-impl Operand {
-    /// The bytes that a comparison may read.
-    pub(crate) fn value_len(&self) -> usize {
-        if let Self::Value(value) = self { value.as_bytes().len() } else { 0 }
-    }
-}
-
 names! {
     /// A metadata field of a key.
     Field {
@@ -219,7 +215,7 @@ pub enum TxnOp {
         /// Only if it was granted by this entry. Another lease may have the same id by now.
         granted: Option<Index>,
     },
-    /// Discards the history before an entry. Earlier states can no longer be read.
+    /// Makes the states before an entry unreadable. Their changes stay in the history.
     Compact {
         /// The index of the entry, which must be later than the last one.
         before: Index,
@@ -350,16 +346,18 @@ impl TxnResult {
     }
 }
 
-/// The keys of a range at one point of a transaction. It keeps all values of that state in memory.
+/// The keys of a range at one point of a transaction. It keeps the index of that state in memory.
 #[derive(Clone)]
 pub struct KeySnapshot {
-    pub(crate) map: OrdMap<Key, KeyEntry>,
+    pub(crate) map: OrdMap<Key, IndexEntry>,
+    /// Loads the values of these keys.
+    pub values: Values,
     pub(crate) keys: KeyRange,
 }
 
 impl KeySnapshot {
     /// The keys in order. They are looked up while the iterator runs.
-    pub fn iter(&self) -> impl Iterator<Item = (&Key, &KeyEntry)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&Key, &IndexEntry)> {
         self.map.range::<_, [u8]>(self.keys.bounds())
     }
 }

@@ -1,19 +1,20 @@
 //! Decodes a snapshot. Keeps invariants SN2 and SN3, listed in `snapshot.rs`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::sync::mpsc::{self, Sender};
 
-use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, LeaseId, Position, Term, Value, WriteId};
+use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, Value, WriteId};
 
-use super::{ENTRY_FIXED, MAGIC, SnapshotError, decoded_bytes};
-use crate::changes::{ChangeHistory, HistoryLimit, KeyChange};
+use super::{ENTRY_FIXED, Form, SnapshotError};
+use crate::changes::ChangeHistory;
 use crate::command::{Format, TokenOutcome, decode_outcome, decode_token};
 use crate::dedup::{WriteRecord, record_digest};
-use crate::kv::{KEY_OVERHEAD_BYTES, StateHash, StateView, entry_digest, with_digest};
+use crate::entry_codec::EntryHeader;
+use crate::kv::{StateHash, StateView, entry_digest, with_digest};
 use crate::leases::{Lease, lease_digest};
 use crate::tokens::Tokens;
-use crate::{Owner, State};
+use crate::{DiscardValues, Frontier, Owner, State, ValueSink};
 
 /// At most this much memory is allocated in advance because of a length in the input (SN3).
 const PREALLOCATE_MAX_BYTES: u64 = 64 << 10;
@@ -21,31 +22,34 @@ const PREALLOCATE_MAX_BYTES: u64 = 64 << 10;
 const NODE_ENTRIES: usize = 16;
 /// Keys go from the reader to the map in groups of this size.
 const GROUP_ENTRIES: usize = 1024;
+const INVALID_ENTRY: SnapshotError = SnapshotError::Corrupt("the metadata of a key is not valid");
 const INVALID_LEASE: SnapshotError = SnapshotError::Corrupt("a lease is not valid");
 
 /// Runs two closures to completion, either concurrently or in order.
 pub type JoinFn = fn(&mut dyn FnMut(), &mut (dyn FnMut() + Send));
 
-/// Decodes and verifies a snapshot. Returns the state and the caller's `extra` bytes. Makes many
-/// small reads, so `reader` should be buffered. Of the changes, only the newest ones are kept that
-/// fit into `changes_max_bytes` of memory ([`HistoryLimit::total_bytes`]).
-pub fn decode(
-    reader: impl Read,
-    changes_max_bytes: u64,
-) -> Result<(State, Vec<u8>), SnapshotError> {
-    decode_with_join(reader, changes_max_bytes, |read, insert| {
-        read();
-        insert();
-    })
+/// Decodes and verifies a checkpoint. Returns the state and the caller's `extra` bytes. Makes many
+/// small reads, so `reader` should be buffered. `join` runs the two largest parts: one reads the
+/// keys, and one builds the map.
+pub fn decode(reader: impl Read, join: JoinFn) -> Result<(State, Vec<u8>), SnapshotError> {
+    decode_state(reader, None, join)
 }
 
-/// Like [`decode`]. `join` runs the two largest parts: one reads the keys, and one builds the map.
-pub fn decode_with_join(
+/// Like [`decode`] for [`Form::Backup`]. The state is only good for [`State::start_new_cluster`].
+pub fn import(
     reader: impl Read,
-    changes_max_bytes: u64,
+    sink: &mut dyn ValueSink,
     join: JoinFn,
 ) -> Result<(State, Vec<u8>), SnapshotError> {
-    let (mut input, mut view, extra) = Decoder::open(reader)?;
+    decode_state(reader, Some(sink), join)
+}
+
+fn decode_state(
+    reader: impl Read,
+    sink: Option<&mut dyn ValueSink>,
+    join: JoinFn,
+) -> Result<(State, Vec<u8>), SnapshotError> {
+    let (mut input, mut view, extra) = Decoder::open(reader, sink)?;
     let applied = view.applied();
     input.build_map(&mut view, join)?;
     input.writes(applied, |owner, id, record| {
@@ -55,9 +59,6 @@ pub fn decode_with_join(
     input.leases(applied, |id, lease| _ = view.leases.grant(id, lease))?;
     view.leases.is_consistent().then_some(()).ok_or(INVALID_LEASE)?;
     input.tokens_and_hash(&mut view, 0)?;
-    let limit = HistoryLimit::of_bytes(changes_max_bytes);
-    view.changes = input.changes(&view, view.history_max_bytes(limit))?;
-    view.set_history_limit(limit);
     input.finish().map(|()| (State { current: view }, extra))
 }
 
@@ -76,8 +77,10 @@ pub struct Summary {
 /// Decodes a snapshot and checks its state hash and its checksum, without the memory for its state.
 /// The hash was computed when each key was written, so this also finds values that have changed in
 /// memory since. `reader` should be buffered. Also returns the extra bytes.
-pub fn verify(reader: impl Read) -> Result<(Summary, Vec<u8>), SnapshotError> {
-    let (mut input, mut view, extra) = Decoder::open(reader)?;
+pub fn verify(reader: impl Read, form: Form) -> Result<(Summary, Vec<u8>), SnapshotError> {
+    let sink: &mut dyn ValueSink = &mut DiscardValues::default();
+    let (mut input, mut view, extra) =
+        Decoder::open(reader, (form == Form::Backup).then_some(sink))?;
     let (applied, mut sum) = (view.applied(), 0_u128);
     let mut add = |digest| sum = sum.wrapping_add(digest);
     let keys = input.key_count()?;
@@ -89,32 +92,29 @@ pub fn verify(reader: impl Read) -> Result<(Summary, Vec<u8>), SnapshotError> {
     })?;
     input.leases(applied, |id, lease| add(lease_digest(id, lease)))?;
     input.tokens_and_hash(&mut view, sum)?;
-    input.changes(&view, 0)?;
+
     input.finish()?;
     Ok((Summary { applied, keys, key_value_bytes, hash: view.hash().with_digests(sum) }, extra))
 }
 
-/// The memory that the keys of a snapshot of `length` bytes would take, if it exceeds `max_bytes`.
-/// Keeps none of them, and reads only the header if that proves them smaller.
-pub fn keys_bytes_above(reader: impl Read, length: u64, max_bytes: u64) -> Option<u64> {
-    let (mut input, view, _) = Decoder::open(reader).ok()?;
-    let keys = input.key_count().ok().filter(|keys| decoded_bytes(*keys, length) > max_bytes)?;
-    let content_bytes = input.entries(keys, view.applied(), |_, _| {}).ok()?;
-    Some(keys * KEY_OVERHEAD_BYTES + content_bytes).filter(|bytes| *bytes > max_bytes)
-}
-
-struct Decoder<R> {
+struct Decoder<'a, R> {
+    /// For [`Form::Backup`].
+    sink: Option<&'a mut dyn ValueSink>,
     reader: R,
     crc: u32,
     /// What [`Decoder::bytes`] has read.
     buffer: Vec<u8>,
 }
 
-impl<R: Read> Decoder<R> {
+impl<'a, R: Read> Decoder<'a, R> {
     /// Reads the header. Also returns an empty state at its position, and the `extra` bytes.
-    fn open(reader: R) -> Result<(Self, StateView, Vec<u8>), SnapshotError> {
-        let mut input = Self { reader, crc: 0, buffer: Vec::new() };
-        if &input.array::<8>("header")? != MAGIC {
+    fn open(
+        reader: R,
+        sink: Option<&'a mut dyn ValueSink>,
+    ) -> Result<(Self, StateView, Vec<u8>), SnapshotError> {
+        let form = if sink.is_some() { Form::Backup } else { Form::Checkpoint };
+        let mut input = Self { sink, reader, crc: 0, buffer: Vec::new() };
+        if input.array::<8>("header")? != form.magic() {
             return Err(SnapshotError::NotASnapshot);
         }
         let mut view = StateView::default();
@@ -138,6 +138,13 @@ impl<R: Read> Decoder<R> {
     ) -> Result<(), SnapshotError> {
         view.tokens = self.tokens(view.applied())?;
         view.compacted_index = Index::new(self.u64("compacted index")?);
+        let (sequence, value_id) = (self.u64("frontier")?, self.u64("frontier")?);
+        let index = Index::new(self.u64("frontier")?);
+        if index > view.next_index() || i64::try_from(sequence.max(value_id)).is_err() {
+            return Err(SnapshotError::Corrupt("its counters are not valid"));
+        }
+        view.changes = ChangeHistory::from(Frontier { sequence, value_id, index });
+        view.values.first_id = value_id;
         if self.array::<16>("state hash")? != view.hash().with_digests(omitted).to_bytes() {
             return Err(SnapshotError::Corrupt("its entries do not match its state hash"));
         }
@@ -230,7 +237,7 @@ impl<R: Read> Decoder<R> {
     fn send_entries(
         &mut self,
         applied: Option<Position>,
-        to: &Sender<Vec<(Key, KeyEntry)>>,
+        to: &Sender<Vec<(Key, IndexEntry)>>,
     ) -> Result<(), SnapshotError> {
         let mut group = Vec::new();
         // The receiver lives longer than this function.
@@ -255,26 +262,21 @@ impl<R: Read> Decoder<R> {
         &mut self,
         count: u64,
         applied: Option<Position>,
-        mut visit: impl FnMut(Key, KeyEntry),
+        mut visit: impl FnMut(Key, IndexEntry),
     ) -> Result<u64, SnapshotError> {
         // The empty start value is smaller than every key.
         let (mut last, mut bytes) = (Vec::new(), 0);
         for _ in 0..count {
             let (key, entry) = self.entry()?;
-            let is_valid = |entry: &KeyEntry| {
-                let KeyMetadata { create_index, modify_index, .. } = entry.metadata();
-                create_index <= modify_index
-                    && applied.is_some_and(|applied| modify_index <= applied.index)
-            };
-            let Some(entry) = entry.filter(is_valid) else {
-                return Err(SnapshotError::Corrupt("the metadata of a key is not valid"));
-            };
+            if applied.is_none_or(|applied| entry.metadata().modify_index > applied.index) {
+                return Err(INVALID_ENTRY);
+            }
             if last.as_slice() >= key.as_bytes() {
                 return Err(SnapshotError::Corrupt("its keys are not in ascending order"));
             }
             last.clear();
             last.extend_from_slice(key.as_bytes());
-            bytes += (last.len() + entry.value().stored_bytes().len()) as u64;
+            bytes += (last.len() + entry.stored_len()) as u64;
             visit(key, entry);
         }
         Ok(bytes)
@@ -350,95 +352,21 @@ impl<R: Read> Decoder<R> {
         Ok(tokens)
     }
 
-    /// Reads the changes. A snapshot has only the key before each change. The key after the change
-    /// comes from its next change, or from the state. Drops the oldest changes meanwhile, to limit
-    /// the memory.
-    fn changes(
-        &mut self,
-        view: &StateView,
-        max_bytes: u64,
-    ) -> Result<ChangeHistory, SnapshotError> {
-        let invalid = || SnapshotError::Corrupt("its changes are not valid");
-        let mut complete_from = Index::new(self.u64("changes")?);
-        let count = self.u64("changes")?;
-        let (mut changes, mut bytes): (VecDeque<KeyChange>, _) = (VecDeque::new(), 0_u64);
-        for _ in 0..count {
-            let index = Index::new(self.u64("change")?);
-            let (wall_unix_ms, before_ttl_ms) = (self.u64("change")?, self.u64("change")?);
-            let (key, before) = self.entry()?;
-            let before = before.map(|entry| with_digest(&key, entry));
-            let change = KeyChange { index, wall_unix_ms, key, before, before_ttl_ms, after: None };
-            bytes = bytes.saturating_add(change.estimated_bytes());
-            changes.push_back(change);
-            while bytes > max_bytes
-                && let Some(oldest) = changes.pop_front()
-            {
-                bytes = bytes.saturating_sub(oldest.estimated_bytes());
-                complete_from = complete_from.max(oldest.index.next());
-            }
-        }
-        let mut changes = Vec::from(changes);
-        changes.retain(|change| change.index >= complete_from);
-        // The keys that changed last, in the order of their changes. To look up a million keys in
-        // the state would take longer than everything else here.
-        let keys = view.iter().map(|(key, entry)| (entry.metadata().modify_index, key, entry));
-        let mut newest: Vec<_> = keys.filter(|(index, ..)| *index >= complete_from).collect();
-        newest.sort_by_key(|(index, ..)| *index);
-        let mut later: BTreeMap<Key, KeyEntry> = BTreeMap::new();
-        // In the same order: those of an entry may not be sorted by key (KC1).
-        let mut sorted: Vec<_> = changes.iter_mut().collect();
-        sorted.sort_by(|one, other| (one.index, &one.key).cmp(&(other.index, &other.key)));
-        for change in sorted.into_iter().rev() {
-            let is_last = |(index, key, _): &mut (Index, &Key, &KeyEntry)| {
-                (*index, *key) == (change.index, &change.key)
-            };
-            change.after = match newest.pop_if(is_last) {
-                Some((.., entry)) => Some(entry.clone()),
-                None => later.remove(&change.key),
-            };
-            let now = || view.get(&change.key);
-            if change.after.is_none()
-                && now().is_some_and(|now| now.metadata().modify_index <= change.index)
-            {
-                return Err(invalid());
-            }
-            if let Some(before) = &change.before {
-                later.insert(change.key.clone(), before.clone());
-            }
-        }
-        let restored = ChangeHistory::from_snapshot(complete_from, changes, view.next_index());
-        restored.filter(|_| newest.is_empty()).ok_or_else(invalid)
-    }
-
-    /// Reads a key with its entry; `None` if the key did not exist.
-    fn entry(&mut self) -> Result<(Key, Option<KeyEntry>), SnapshotError> {
+    fn entry(&mut self) -> Result<(Key, IndexEntry), SnapshotError> {
         // Read in one piece, because computing a checksum over many small pieces takes longer than
         // everything else here.
-        let mut rest: &[u8] = &self.array::<ENTRY_FIXED>("entry")?;
-        let key_len = u16::from_le_bytes(take_array(&mut rest));
-        let value_len = u32::from_le_bytes(take_array(&mut rest));
-        let create_index = Index::new(u64::from_le_bytes(take_array(&mut rest)));
-        let modify_index = Index::new(u64::from_le_bytes(take_array(&mut rest)));
-        let version = u64::from_le_bytes(take_array(&mut rest));
-        let lease = u64::from_le_bytes(take_array(&mut rest));
-        let [content_type_len] = take_array(&mut rest);
-        let key = self.bytes(u64::from(key_len), "key")?;
+        let [low, high, header @ ..] = self.array::<ENTRY_FIXED>("entry")?;
+        let header = EntryHeader::decode(&mut header.as_slice()).ok_or(INVALID_ENTRY)?;
+        let key = self.bytes(u16::from_le_bytes([low, high]).into(), "key")?;
         let key = Key::new(key).map_err(|source| SnapshotError::Invalid { what: "key", source })?;
-        let value_len = u64::from(value_len).saturating_add(u64::from(content_type_len));
-        let value = self.bytes(value_len, "value")?;
-        let value = Value::from_stored_bytes(value, content_type_len.into())
-            .map_err(|source| SnapshotError::Invalid { what: "value", source })?;
-        let invalid = || SnapshotError::Corrupt("the lease of a key is not valid");
-        let lease = match lease {
-            0 => None,
-            number => Some(LeaseId::new(number).ok_or_else(invalid)?),
+        let length = if self.sink.is_some() { header.stored_len() } else { header.content_len() };
+        self.bytes(length as u64, "value")?;
+        let Some(sink) = &mut self.sink else {
+            return Ok((key, header.with_content(&self.buffer).ok_or(INVALID_ENTRY)?));
         };
-        let metadata = KeyMetadata { create_index, modify_index, version, lease };
-        match version {
-            0 if metadata == KeyMetadata::default() && value == Value::default() => Ok((key, None)),
-            0 => Err(SnapshotError::Corrupt("the metadata of a key is not valid")),
-            _ => Ok((key, Some(KeyEntry::new(value, metadata)))),
-        }
+        let value = Value::from_stored_bytes(&self.buffer, header.content_type_len.into())
+            .map_err(|source| SnapshotError::Invalid { what: "value", source })?;
+        Ok((key, sink.index_entry(value, header.metadata).map_err(SnapshotError::Store)?))
     }
 }
 
@@ -446,7 +374,7 @@ impl<R: Read> Decoder<R> {
 /// until its node gets no others, and fills it.
 pub(crate) fn insert_ascending(
     view: &mut StateView,
-    entries: impl Iterator<Item = (Key, KeyEntry)>,
+    entries: impl Iterator<Item = (Key, IndexEntry)>,
 ) {
     let mut later = VecDeque::new();
     for (number, (key, entry)) in entries.enumerate() {
@@ -478,9 +406,9 @@ fn read_exact(
     })
 }
 
-/// Takes the next bytes. The caller has checked the length.
-fn take_array<const N: usize>(from: &mut &[u8]) -> [u8; N] {
-    let Some((next, rest)) = from.split_first_chunk() else { return [0; N] };
-    *from = rest;
-    *next
+/// A [`JoinFn`] without a second thread.
+#[cfg(any(test, feature = "test-util"))]
+pub fn in_turn(first: &mut dyn FnMut(), second: &mut (dyn FnMut() + Send)) {
+    first();
+    second();
 }

@@ -494,9 +494,32 @@ spec:
           labels:
             severity: warning
           annotations:
-            summary: "The keys and values of node {{ $labels.instance }} have reached 90% of their limit."
+            summary: "The index of keys of node {{ $labels.instance }} has reached 90% of its limit."
             description: "At the limit, the leader refuses writes with status 507. Deletes always work. First find out which keys grow."
             runbook: docs/runbooks/BitacoraStateNearlyFull.md
+
+        - alert: BitacoraDataDamaged
+          expr: |
+            bitacora_damaged_tables{job="bitacora"} + bitacora_apply_blocked{job="bitacora"} > 0
+          for: 2m
+          labels:
+            severity: warning
+          annotations:
+            summary: "Node {{ $labels.instance }} has damaged data, or cannot apply entries."
+            description: "Reads of the affected keys fail on this node. First check that its peers are up and that its disk has space."
+            runbook: docs/runbooks/BitacoraDataDamaged.md
+
+        - alert: BitacoraHistoryShort
+          expr: |
+            time() - (bitacora_history_start_timestamp_seconds{job="bitacora"} > 0) < 86400
+              and bitacora_history_full{job="bitacora"} == 1
+          for: 2m
+          labels:
+            severity: warning
+          annotations:
+            summary: "The history of node {{ $labels.instance }} reaches back only {{ $value | humanizeDuration }}."
+            description: "Disk space limits the history. First run bitacora doctor, which names the tenant that writes most."
+            runbook: docs/runbooks/BitacoraHistoryShort.md
 
         - alert: BitacoraMemoryHigh
           expr: |

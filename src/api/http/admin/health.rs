@@ -12,7 +12,6 @@ use tokio::time::Instant;
 use crate::api::App;
 use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
-use crate::api::common::read;
 use crate::api::common::readiness;
 use crate::api::http::params;
 
@@ -48,7 +47,7 @@ pub(crate) async fn metrics(State(app): State<App>, head: Parts) -> Result<Respo
         };
     let deadline = Instant::now() + app.config.limits.request_timeout;
     let budget = request_budget(&head.extensions);
-    let rendered = read::run_blocking(&app, &budget, deadline, move |_| render(&metrics)).await?;
+    let rendered = app.store.run_blocking(&budget, deadline, move |_| render(&metrics)).await?;
     let media = HeaderValue::from_static(media);
     Ok(([(header::CONTENT_TYPE, media)], rendered).into_response())
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_admission::Class;
-use bitacora_api::{Folder, Page};
+use bitacora_api::{Folder, Item, Page};
 use bitacora_os::clock::{parse_rfc3339, rfc3339};
 use bitacora_state::command::txn::KeyRange;
 use bitacora_telemetry::metrics::ReadResult;
@@ -28,7 +28,9 @@ use crate::api::http::params::{
     self, CONSISTENCY, FORWARD, Param, ParamKind, TIMEOUT, TIMEOUT_MAX,
 };
 use crate::api::http::response;
-use crate::store::{Consistency, ErrorCode, ListPage, ListQuery, ReadOutput, StoreError};
+use crate::store::{
+    Consistency, ErrorCode, ListPage, ListQuery, Load, ReadError, ReadOutput, Store, StoreError,
+};
 
 pub(crate) const MAX_STALENESS: Param = Param::new(
     "max_staleness",
@@ -182,7 +184,7 @@ async fn value(key: RequestedKeys<Key>, mut context: Context) -> Result<Response
         None => app.store.get(&key, options.consistency),
         at => {
             let query = ListQuery { keys: (&key).into(), limit: 1, folders_after: None, at };
-            let read = app.store.list(&query, options.consistency)?;
+            let read = Box::pin(read_page(&context, query, options.consistency)).await?;
             read.map(|page| page.items.into_iter().next().map(|(_, entry)| entry))
         }
     };
@@ -192,13 +194,19 @@ async fn value(key: RequestedKeys<Key>, mut context: Context) -> Result<Response
         set_freshness_headers(missing.headers_mut(), &read, options.consistency);
         return Ok(missing);
     };
-    record_read(app, options.consistency, ReadResult::Ok, trace_context(head), started);
+
     let index = entry.metadata().modify_index;
     let mut response = if params::matches_if_none_match(&head.headers, index) {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
+        let loaded = app.store.load(&context.budget, context.deadline, (key, entry.clone())).await;
+        let failed = |_: &_| {
+            record_read(app, options.consistency, ReadResult::Error, trace_context(head), started);
+        };
+        let (_, entry) = loaded.inspect_err(failed)?;
         response::ok_response(entry.value().to_bytes(), content_type(entry.value()))
     };
+    record_read(app, options.consistency, ReadResult::Ok, trace_context(head), started);
     response::set_etag(response.headers_mut(), index.get());
     set_freshness_headers(response.headers_mut(), &read, options.consistency);
     Ok(response)
@@ -302,29 +310,29 @@ async fn list_response(
     format: PageFormat,
 ) -> Result<Response, ApiError> {
     let (ndjson, cluster) = (format.is_ndjson, app.store.identity().cluster);
-    let lengths =
-        read.value.items.iter().map(|(key, it)| key.as_bytes().len() + it.value().as_bytes().len());
-    let bytes: usize = lengths.chain(read.value.folders.iter().map(|(it, _)| it.len())).sum();
-    let next = read.value.next.as_ref().map(fields::page_cursor);
-    let encode = move |read: &_| {
+    let folders = read.value.folders.iter().map(|(prefix, _)| prefix.len());
+    let bytes = read.value.items.content_bytes() + folders.sum::<usize>();
+    let (next, page) = (read.value.next.as_ref().map(fields::page_cursor), read.clone());
+    let load = move |store: &Store| page_items(store, &page.value, format.keys_only);
+    let encode = move |items: Vec<Item>| {
         if ndjson {
-            encode_ndjson(read, format.keys_only)
+            items.iter().map(|item| to_json(item) + "\n").collect()
         } else {
-            encode_json(read, format, cluster)
+            encode_json(&read, items, format, cluster)
         }
     };
     let text = if bytes > INLINE_MAX_BYTES {
-        // Writes may replace the values of the page while it waits.
         let _permit = budget.acquire(bytes)?;
-        read::encode_blocking(app, budget, *deadline, move |_, budget| {
-            let values = read.value.items.iter().filter(|_| !format.keys_only);
-            let _text =
-                budget.acquire(values.map(|it| fields::json_len(it.1.value().as_bytes())).sum())?;
-            Ok(encode(&read))
+        read::encode_blocking(app, budget, *deadline, move |store, budget| {
+            let items = load(store)?;
+            let values =
+                items.iter().filter_map(|it| it.value.as_ref().or(it.value_base64.as_ref()));
+            let _text = budget.acquire(values.map(|it| fields::json_len(it.as_bytes())).sum())?;
+            Ok(encode(items))
         })
         .await?
     } else {
-        encode(&read).into()
+        encode(app.store.run_cached_first(budget, *deadline, load).await?).into()
     };
     let media = if ndjson { "application/x-ndjson" } else { "application/json" };
     let mut response = text.into_response();
@@ -337,16 +345,32 @@ async fn list_response(
     Ok(response)
 }
 
-fn encode_json(read: &ReadOutput<ListPage>, format: PageFormat, cluster: ClusterId) -> String {
-    let ListPage { items, ttls_ms, folders, .. } = &read.value;
-    let items = items.iter().map(|(key, entry)| item(key, entry, format.keys_only));
+fn page_items(store: &Store, page: &ListPage, keys_only: bool) -> Result<Vec<Item>, ReadError> {
+    if keys_only {
+        return Ok(page
+            .items
+            .iter()
+            .map(|(key, it)| fields::metadata_item(key, it.metadata()))
+            .collect());
+    }
+    Ok(store.try_load(&page.items)?.iter().map(|(key, entry)| item(key, entry)).collect())
+}
+
+fn encode_json(
+    read: &ReadOutput<ListPage>,
+    items: Vec<Item>,
+    format: PageFormat,
+    cluster: ClusterId,
+) -> String {
+    let ListPage { ttls_ms, folders, .. } = &read.value;
+
     let ttls = ttls_ms.iter().map(|(lease, ttl_ms)| (lease.to_string(), *ttl_ms));
     let folders = folders.iter().map(|(prefix, count)| {
         let (prefix, prefix_base64) = fields::text_or_base64(prefix);
         Folder { prefix, prefix_base64, count: *count }
     });
     to_json(&Page {
-        items: items.collect(),
+        items,
         count: read.value.items.len(),
         next_cursor: read.value.next.as_ref().map(fields::page_cursor),
         index: read.index.map(Index::get),
@@ -354,15 +378,6 @@ fn encode_json(read: &ReadOutput<ListPage>, format: PageFormat, cluster: Cluster
         lease_ttls_ms: ttls.collect(),
         folders: format.has_folders.then(|| folders.collect()),
     })
-}
-
-fn encode_ndjson(read: &ReadOutput<ListPage>, keys_only: bool) -> String {
-    let mut text = String::new();
-    for (key, entry) in &read.value.items {
-        text.push_str(&to_json(&item(key, entry, keys_only)));
-        text.push('\n');
-    }
-    text
 }
 
 /// Waits until this node may serve a read. Returns the options with the consistency that it has.
@@ -378,9 +393,15 @@ pub(crate) async fn wait_until_fresh(
     let consistency = ensure_fresh(context, options).await?;
     // The token may have become invalid before this node was up to date.
     context.access.revalidate(app)?;
-    let at = options.at_unix_ms.map(|unix_ms| app.store.index_at(unix_ms)).transpose()?;
+    let at = match options.at_unix_ms {
+        None => options.at,
+        Some(unix_ms) => {
+            let find = move |store: &Store| store.index_at(unix_ms);
+            Some(app.store.run_cached_first(&context.budget, context.deadline, find).await?)
+        }
+    };
     failed.disarm();
-    Ok(ReadOptions { consistency, at: at.or(options.at), ..options })
+    Ok(ReadOptions { consistency, at, ..options })
 }
 
 /// A stale read becomes linearizable if the state is too old.
@@ -428,8 +449,10 @@ async fn read_page(
     consistency: Consistency,
 ) -> Result<ReadOutput<ListPage>, StoreError> {
     let may_scan = query.at.is_some() || query.folders_after.is_some();
-    if !may_scan || query.keys.single_key().is_some() {
-        return app.store.list(&query, consistency);
+    let is_short = !may_scan || query.keys.single_key().is_some();
+    let list = move |store: &Store| store.list(&query, consistency);
+    if is_short {
+        return app.store.run_cached_first(budget, *deadline, list).await;
     }
-    read::run_blocking(app, budget, *deadline, move |store| store.list(&query, consistency)).await?
+    Ok(app.store.run_blocking(budget, *deadline, list).await??)
 }

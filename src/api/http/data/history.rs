@@ -1,9 +1,9 @@
-//! `GET /v1/history/{key}`: the recent changes of a key.
+//! `GET /v1/history/{key}`: the changes of a key.
 
 use axum::response::Response;
 use bitacora_admission::Budget;
 use bitacora_api::{self as api, History};
-use bitacora_types::{Index, Key};
+use bitacora_types::{Index, Key, KeyEntry};
 
 use super::get;
 use super::watch::change_json;
@@ -41,11 +41,12 @@ pub(crate) async fn history(
     let before = context.params.number("before", 0, u64::MAX)?.map(Index::new);
     get::wait_until_fresh(&context, options).await?;
     let read = move |store: &Store, budget: &Budget| {
-        let history = store.history(&key, before, limit);
-        let values = history.changes.iter().flat_map(|it| it.before.iter().chain(&it.after));
+        let history = store.history(&key, before, limit)?;
+        let changes = store.try_load(&history.changes)?;
+        let values = changes.iter().flat_map(|it| it.before.iter().chain(&it.after));
         let _permit = budget.acquire(values.map(|it| json_len(it.value().as_bytes())).sum())?;
         Ok(to_json(&History {
-            changes: history.changes.iter().map(entry).collect(),
+            changes: changes.iter().map(entry).collect(),
             next_before: history.next_before.map(Index::get),
             complete_from: history.complete_from.get(),
         }))
@@ -54,7 +55,7 @@ pub(crate) async fn history(
     Ok(response::json_response(read::encode_blocking(&app, &budget, deadline, read).await?))
 }
 
-fn entry(change: &KeyChange) -> api::KeyChange {
+fn entry(change: &KeyChange<KeyEntry>) -> api::KeyChange {
     let (index, time_ms) = (Some(change.index.get()), Some(change.wall_unix_ms));
-    api::KeyChange { index, time_ms, ..change_json(change, true) }
+    api::KeyChange { index, time_ms, ..change_json(change) }
 }

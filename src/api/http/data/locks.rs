@@ -11,7 +11,7 @@ use bitacora_state::command::Command;
 use bitacora_state::command::LOCK_VALUE_MAX_BYTES;
 use bitacora_state::command::txn::{KeyRange, TxnOp};
 use bitacora_tasks::{OnError, StopToken};
-use bitacora_types::{Key, KeyEntry, LeaseId, Right, Value};
+use bitacora_types::{IndexEntry, Key, KeyEntry, LeaseId, Right, Value};
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use tokio::sync::oneshot;
@@ -129,7 +129,8 @@ async fn wait(
     let enqueue_and_wait = async || {
         enqueue(app, lock_request.clone(), options.clone()).await?;
         is_enqueued.store(true, Ordering::Relaxed);
-        app.store.wait_for_lock(lock_request, options.deadline).await
+        let client = app.store.wait_for_lock(lock_request, options.deadline).await?;
+        app.store.load(&options.budget, options.deadline, client).await
     };
     // Cancel-safe: the client leaves the queue.
     let served = tokio::select! {
@@ -216,7 +217,7 @@ fn uri_with_lease(lock_request: &LockRequest) -> Uri {
 /// `GET /v1/locks/{name}`.
 pub(crate) async fn get_queue(
     name: RequestedKeys<Key>,
-    Context { app, head, access, deadline, may_forward, .. }: Context,
+    Context { app, head, access, budget, deadline, may_forward, .. }: Context,
 ) -> Result<Json<LockQueue>, ApiError> {
     let (name, below) = parse_name(name)?;
     access.check_keys(Right::Read, &below)?;
@@ -225,12 +226,13 @@ pub(crate) async fn get_queue(
     }
     read::barrier(&app, &access, Consistency::Linearizable, deadline).await?;
     let mut bytes = 0_usize;
-    let fits = |(_, entry): &&(Key, KeyEntry)| {
-        bytes = bytes.saturating_add(entry.value().stored_bytes().len());
+    let fits = |(_, entry): &(Key, IndexEntry)| {
+        bytes = bytes.saturating_add(entry.stored_len());
         bytes <= LISTED_MAX_BYTES
     };
     let queue = app.store.lock_queue(name.as_bytes())?;
-    let queue = queue.iter().take_while(fits).map(lock_client).collect();
+    let queue: Vec<_> = queue.into_iter().take_while(fits).collect();
+    let queue = app.store.load(&budget, deadline, queue).await?.iter().map(lock_client).collect();
     Ok(Json(LockQueue { queue }))
 }
 
@@ -244,5 +246,5 @@ fn parse_name(name: RequestedKeys<Key>) -> Result<(Key, KeyRange), ApiError> {
 }
 
 fn lock_client((key, entry): &(Key, KeyEntry)) -> LockClient {
-    LockClient { item: item(key, entry, false), token: entry.metadata().create_index.get() }
+    LockClient { item: item(key, entry), token: entry.metadata().create_index.get() }
 }

@@ -74,7 +74,7 @@ pub(crate) async fn log(context: Context) -> Result<Response, ApiError> {
     let entries = LogFeed { app: app.clone(), budget: budget.clone(), name, encoder };
     let (first, next) = entries.page(from, if follow { FOLLOW_PAGE_LEN } else { limit }).await?;
     let mut response = if follow {
-        let start = (feed::single_chunk(first), app.store.subscribe(Topic::log(), next));
+        let start = (Some(first), app.store.subscribe(Topic::log(), next));
         feed::stream_response(&app, budget, entries, start, (max_staleness, access))
     } else {
         let mut page = feed::with_headers(first.into(), framing.content_type());
@@ -109,7 +109,7 @@ impl LogFeed {
             let (text, next) = encoder.encode(store, from, limit)?;
             Ok((budget.hold(text.into()), next))
         };
-        read::run_blocking(&self.app, &self.budget, Instant::now() + TIMEOUT_MAX, encode).await?
+        self.app.store.run_blocking(&self.budget, Instant::now() + TIMEOUT_MAX, encode).await?
     }
 }
 

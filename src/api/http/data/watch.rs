@@ -1,17 +1,16 @@
 //! `GET /v1/watch`: the changes of keys, as they are applied.
 
 use std::fmt::Write;
-use std::iter::Peekable;
 use std::time::Duration;
-use std::vec;
 
 use axum::http::HeaderValue;
 use axum::response::Response;
 use bitacora_admission::Budget;
 use bitacora_api::{self as api, WatchEvent};
 use bitacora_state::command::txn::KeyRange;
-use bitacora_types::{Index, whole_ms};
+use bitacora_types::{Index, KeyEntry, whole_ms};
 use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt};
 use http_body::Frame;
 use tokio::time::Instant;
 
@@ -22,15 +21,14 @@ use crate::api::common::feed::{self, Chunks, Feed};
 use crate::api::common::fields::{item, key_item, to_json};
 use crate::api::common::read;
 use crate::api::http::extract::Context;
-use crate::api::http::params::{self, Param, ParamKind, TIMEOUT_MAX};
+use crate::api::http::params::{self, Param, ParamKind};
 use crate::store::{
-    Consistency, KeyChange, ListQuery, Store, StoreError, Subscriber, SubscriptionId,
+    Consistency, KeyChange, ListQuery, STREAM_READ_TIMEOUT, StateView, Store, StoreError,
+    Subscriber, SubscriptionId, into_batches,
 };
 
 /// Keys in one line of the current state.
 const STATE_LINE_KEYS: usize = 1000;
-/// A chunk ends after this many bytes.
-const CHUNK_BYTES: usize = 64 << 10;
 
 /// Parameters of `GET /v1/watch`.
 pub(crate) const WATCH_PARAMS: &[Param] = &[
@@ -49,14 +47,13 @@ pub(crate) const WATCH_PARAMS: &[Param] = &[
 ];
 
 pub(super) fn change_json(
-    KeyChange { key, before, after, .. }: &KeyChange,
-    with_prev: bool,
+    KeyChange { key, before, after, .. }: &KeyChange<KeyEntry>,
 ) -> api::KeyChange {
-    let item = |entry| item(key, entry, false);
+    let item = |entry| item(key, entry);
     api::KeyChange {
         item: after.as_ref().map_or_else(|| key_item(key.as_bytes()), item),
         op: if after.is_some() { "put" } else { "delete" }.to_owned(),
-        prev: before.as_ref().filter(|_| with_prev).map(item),
+        prev: before.as_ref().map(item),
         ..api::KeyChange::default()
     }
 }
@@ -87,9 +84,13 @@ pub(crate) async fn watch(context: Context) -> Result<Response, ApiError> {
         with_prev,
         framing,
         state,
+        start: next,
     };
-    let (first, next) = from.map_or(Ok((feed::no_chunks(), next)), |from| feed.lines(from))?;
-    let start = (first, app.store.subscribe(feed.keys.clone(), next));
+    let first = app.store.with_state(StateView::history_start);
+    if next < first {
+        return Err(StoreError::Compacted { first }.into());
+    }
+    let start = (None, app.store.subscribe(feed.keys.clone(), next));
     let mut response = feed::stream_response(&app, budget, feed, start, (max_staleness, access));
     read::set_staleness_header(response.headers_mut(), staleness);
     Ok(response)
@@ -104,19 +105,8 @@ struct WatchFeed {
     framing: Framing,
     /// The keys of the first state that were not sent yet, and the entry after that state.
     state: Option<(KeyRange, Index)>,
-}
-
-impl WatchFeed {
-    /// Some changes from the entry `from` on, and the index to continue at.
-    fn lines(&self, from: Index) -> Result<(Chunks, Index), StoreError> {
-        let (mut changes, next) = self.app.store.changes(from, &self.keys)?;
-        changes.sort_by(|one, other| (one.index, &one.key).cmp(&(other.index, &other.key)));
-        let hold = feed::hold_changes(&self.budget, &changes);
-        let (with_prev, framing) = (self.with_prev, self.framing);
-        let lines =
-            Lines { changes: changes.into_iter().peekable(), with_prev, framing, is_open: false };
-        Ok((hold(Box::new(lines)), next))
-    }
+    /// The first index that the client asked for.
+    start: Index,
 }
 
 impl Feed for WatchFeed {
@@ -141,17 +131,20 @@ impl Feed for WatchFeed {
     async fn respond(&mut self, _: &mut Subscriber) -> Result<Option<Bytes>, StoreError> {
         let Some((keys, after)) = self.state.clone() else { return Ok(None) };
         let at = after.previous().unwrap_or_default();
-        let (range, deadline) = (keys.clone(), Instant::now() + TIMEOUT_MAX);
+        let (range, deadline) = (keys.clone(), Instant::now() + STREAM_READ_TIMEOUT);
         let query =
             ListQuery { keys: range, limit: STATE_LINE_KEYS, folders_after: None, at: Some(at) };
-        let list = move |store: &Store| store.list(&query, Consistency::Stale).map(|it| it.value);
-        let page = read::run_blocking(&self.app, &self.budget, deadline, list).await??;
+        let list = move |store: &Store| {
+            let page = store.list(&query, Consistency::Stale)?.value;
+            store.try_load(&page.items).map(|items| (items, page.next))
+        };
+        let (items, next) = self.app.store.run_blocking(&self.budget, deadline, list).await??;
         if !self.budget.has_memory() {
             // Other streams have taken it during the read. The page is read again later.
             return Ok(None);
         }
-        self.state = page.next.map(|next| (keys.intersect(next.as_bytes().to_vec(), None), after));
-        let items = page.items.iter().map(|(key, entry)| item(key, entry, false));
+        self.state = next.map(|next| (keys.intersect(next.as_bytes().to_vec(), None), after));
+        let items = items.iter().map(|(key, entry)| item(key, entry));
         let state = WatchEvent { state: Some(items.collect()), ..WatchEvent::default() };
         Ok(Some(self.framing.event_frame("state", None, &state).into()))
     }
@@ -161,13 +154,25 @@ impl Feed for WatchFeed {
         _: SubscriptionId,
         from: Index,
     ) -> Result<(Chunks, Option<Index>), StoreError> {
-        self.lines(from).map(|(lines, next)| (lines, Some(next)))
+        let (mut changes, next) =
+            self.app.store.read_changes(&self.budget, from, &self.keys).await?;
+        changes.sort_by(|one, other| (one.index, &one.key).cmp(&(other.index, &other.key)));
+        changes.iter_mut().filter(|_| !self.with_prev).for_each(|change| change.before = None);
+        let hold = feed::hold_changes(&self.budget, &changes);
+        let lengths = changes.chunk_by(|one, next| one.index == next.index).map(<[_]>::len);
+        let mut lines = Lines { lengths: lengths.rev().collect(), framing: self.framing, left: 0 };
+        let batches = self.app.store.load_batches(&self.budget, into_batches(changes));
+        Ok((hold(batches.map_ok(move |batch| lines.encode(&batch)).boxed()), Some(next)))
     }
 
     fn bookmark(&self, subscriber: &Subscriber, age: Option<Duration>) -> Option<Bytes> {
         // Until the current state is sent, a client cannot continue at an index.
         let upto =
             framing::read_upto(&self.app.store, subscriber).filter(|_| self.state.is_none())?;
+        if upto < self.start && subscriber.caught_up_to().is_none() {
+            // The first bookmark follows the first read, so that a short connection makes progress.
+            return None;
+        }
         let (index, staleness_ms) = (Some(upto.get()), Some(age.map(whole_ms)));
         let mark = WatchEvent { index, staleness_ms, ..WatchEvent::default() };
         Some(self.framing.event_frame("bookmark", Some(upto), &mark).into())
@@ -176,47 +181,42 @@ impl Feed for WatchFeed {
 
 /// One line for each entry of the log, with all its changes.
 struct Lines {
-    changes: Peekable<vec::IntoIter<KeyChange>>,
-    with_prev: bool,
+    /// The number of changes in each line that has not begun. The next one is last.
+    lengths: Vec<usize>,
     framing: Framing,
-    /// The line of the current entry is not complete.
-    is_open: bool,
+    /// How many changes the current line lacks.
+    left: usize,
 }
 
 impl Lines {
-    fn write_change(&mut self, text: &mut String, change: &KeyChange) {
+    fn encode(&mut self, changes: &[KeyChange<KeyEntry>]) -> Bytes {
+        let mut text = String::new();
+        for change in changes {
+            self.write_change(&mut text, change);
+        }
+        text.into()
+    }
+
+    fn write_change(&mut self, text: &mut String, change: &KeyChange<KeyEntry>) {
         let index = change.index;
         // Writing to a String cannot fail.
-        if self.is_open {
+        if self.left > 0 {
             text.push(',');
         } else {
+            self.left = self.lengths.pop().unwrap_or(1);
             if self.framing == Framing::ServerSentEvents {
                 let _ = write!(text, "id: {index}\ndata: ");
             }
             let time = change.wall_unix_ms;
             let _ = write!(text, "{{\"index\":{index},\"time_ms\":{time},\"changes\":[");
         }
-        text.push_str(&to_json(&change_json(change, self.with_prev)));
-        self.is_open = self.changes.peek().is_some_and(|next| next.index == index);
-        if !self.is_open {
+        text.push_str(&to_json(&change_json(change)));
+        self.left -= 1;
+        if self.left == 0 {
             text.push_str(match self.framing {
                 Framing::Ndjson => "]}\n",
                 Framing::ServerSentEvents => "]}\n\n",
             });
         }
-    }
-}
-
-impl Iterator for Lines {
-    type Item = Bytes;
-
-    fn next(&mut self) -> Option<Bytes> {
-        let mut text = String::new();
-        while text.len() < CHUNK_BYTES
-            && let Some(change) = self.changes.next()
-        {
-            self.write_change(&mut text, &change);
-        }
-        (!text.is_empty()).then(|| text.into())
     }
 }

@@ -77,7 +77,7 @@ impl Cluster {
         rpc: Rpc,
     ) -> Result<(), Refusal> {
         // A learner may ask the only voter, and only a node that leads gives a read index.
-        if rpc == Rpc::ReadIndex && self.lost_entries().is_none() {
+        if matches!(rpc, Rpc::ReadIndex | Rpc::Records) && self.lost_entries().is_none() {
             return Ok(());
         }
         if self.inner.may_be_single_voter.load(Ordering::Relaxed) {

@@ -203,6 +203,8 @@ pub(crate) struct SnapshotChunk {
     pub(crate) offset: u64,
     /// Bytes of the whole snapshot.
     pub(crate) total: u64,
+    /// Tells apart snapshots that cover the same entries with other files.
+    pub(crate) fingerprint: u32,
     /// This chunk.
     pub(crate) bytes: Bytes,
 }
@@ -213,14 +215,16 @@ pub(crate) fn encode_chunk(chunk: &SnapshotChunk) -> Bytes {
         meta: encode_snapshot_meta(&chunk.meta),
         offset: chunk.offset,
         total_bytes: chunk.total,
+        fingerprint: chunk.fingerprint,
         data: chunk.bytes.clone(),
     })
 }
 
 pub(crate) fn decode_chunk(bytes: Bytes) -> Result<SnapshotChunk> {
-    let proto::ChunkRequest { vote, meta, offset, total_bytes, data } = Message::decode(bytes)?;
+    let proto::ChunkRequest { vote, meta, offset, total_bytes, data, fingerprint } =
+        Message::decode(bytes)?;
     let (vote, meta) = (required_vote(vote)?, decode_snapshot_meta(meta)?);
-    Ok(SnapshotChunk { vote, meta, offset, total: total_bytes, bytes: data })
+    Ok(SnapshotChunk { vote, meta, offset, total: total_bytes, fingerprint, bytes: data })
 }
 
 /// How much of a snapshot has arrived.

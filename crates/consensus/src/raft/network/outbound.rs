@@ -7,7 +7,7 @@ use std::future::{Future, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bitacora_os::{lock, process};
+use bitacora_os::lock;
 use bitacora_peer::{Message, PeerError, Rpc, envelope};
 use bitacora_telemetry::metrics::{AckResult, Label, MissReason, OkOrError, SnapshotOp};
 use bitacora_telemetry::{PeerMetrics, Span};
@@ -32,11 +32,11 @@ use crate::raft::codec::{CodecError, estimated_entry_len};
 use crate::raft::election::backoff::ElectionBackoff;
 use crate::raft::election::heartbeat_stats::SentHeartbeats;
 use crate::raft::membership::address_book::AddressBook;
-use crate::raft::snapshot::files::SnapshotFile;
+use crate::raft::snapshot::files::SnapshotFiles;
 use crate::raft::types::{Entry, LogId, MemberNode, TypeConfig, Vote, log_id, position};
 use crate::transcript::{Event, Peer};
 
-pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
+pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFiles>;
 type AppendStreamItem = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 type AppendStream<'a> =
     BoxFuture<'a, Result<BoxStream<'a, AppendStreamItem>, RPCError<TypeConfig>>>;
@@ -407,7 +407,7 @@ fn miss_reason(error: &PeerError) -> MissReason {
 }
 
 impl RaftNetworkV2<TypeConfig> for PeerClient {
-    type SnapshotData = SnapshotFile;
+    type SnapshotData = SnapshotFiles;
 
     async fn append_entries(
         &mut self,
@@ -487,10 +487,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let started = self.now();
-        let (shared, file) = (self.shared.clone(), snapshot.snapshot.clone());
+        let (shared, file) = (self.shared.clone(), snapshot.snapshot.files.clone());
         let upto = snapshot.meta.last_log_id.map(position);
         let transfer =
-            SnapshotProgress::new(upto.map_or(0, |upto| upto.index.get()), file.length());
+            SnapshotProgress::new(upto.map_or(0, |upto| upto.index.get()), file.stream_bytes());
         let sending = shared.followers.start_snapshot_transfer(self.target, transfer);
         // Cancel-safe: the next attempt continues where this one ended.
         let sent = tokio::select! {
@@ -513,8 +513,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         // about it.
         if matches!(sent, Err(PeerError::Refused { status: 400, .. })) {
             // If the file on this node is corrupt, the next attempt would send the same bytes.
-            let now = self.now();
-            let verify = move || process::run_at_low_priority(|| file.reverify(now));
+            let verify = move || file.scrub_checkpoint();
             let _ = shared.context.tasks.spawn_blocking("snapshot-look", verify).await;
         }
         sent.map(|vote| SnapshotResponse { vote }).map_err(|error| {

@@ -107,6 +107,9 @@ pub(super) struct ChunkRequest {
     pub total_bytes: u64,
     #[prost(bytes = "bytes", tag = "5")]
     pub data: Bytes,
+    /// The checksum of the manifest.
+    #[prost(fixed32, tag = "6")]
+    pub fingerprint: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]

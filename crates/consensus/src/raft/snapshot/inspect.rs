@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use bitacora_os::disk::Disk;
+use bitacora_os::Os;
 use bitacora_types::Index;
 
 use super::files;
@@ -11,38 +11,51 @@ use crate::raft::error::StartError;
 /// What a snapshot contains.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotReport {
-    /// The name of its file.
+    /// The name of its checkpoint.
     pub file: String,
     /// Its length in bytes.
     pub bytes: u64,
     /// Number of its keys.
-    pub keys: usize,
+    pub keys: u64,
     /// The last index it covers.
     pub last: Index,
+    /// Number of its tables.
+    pub tables: u64,
+    /// Their length in bytes.
+    pub table_bytes: u64,
+    /// The names of those that are damaged or missing.
+    pub damaged: Vec<String>,
 }
 
-/// The last index of the newest snapshot in a data directory, according to the name of its file.
+/// The last index of the newest snapshot in a data directory, according to its manifest.
 /// `None` if there is none, or if it cannot be opened.
-pub fn newest_snapshot_index(disk: &dyn Disk, data_dir: &Path) -> Option<Index> {
-    let (name, _) = files::newest(disk, data_dir, 0).ok()??;
-    name.split_once('-')?.0.parse().ok().map(Index::new)
+pub fn newest_snapshot_index(os: &Os, data_dir: &Path) -> Option<Index> {
+    Some(Index::new(files::open(os, data_dir, 0).ok()?.1.last_log_id?.index))
 }
 
-/// Verifies the newest snapshot in a data directory. `None` if there is none.
+/// Verifies the newest snapshot in a data directory. `None` if there is none. `progress` gets the
+/// length of each table that was read.
 ///
 /// # Errors
-/// Returns an error if the snapshot is unreadable, corrupt or in an unsupported format.
+/// Returns an error if the manifest or the checkpoint is unreadable, corrupt or unsupported.
 pub fn verify_newest_snapshot(
-    disk: &dyn Disk,
+    os: &Os,
     data_dir: &Path,
+    mut progress: impl FnMut(u64),
 ) -> Result<Option<SnapshotReport>, StartError> {
-    let Some((name, file)) = files::newest(disk, data_dir, 0)? else { return Ok(None) };
-    let (meta, state) = files::decode(&file)
-        .map_err(|error| StartError::from_snapshot_error(name.clone(), &error))?;
-    Ok(Some(SnapshotReport {
-        file: name,
-        bytes: file.length(),
-        keys: state.current().len(),
-        last: Index::new(meta.last_log_id.map_or(0, |id| id.index)),
-    }))
+    let (storage, meta) = files::open(os, data_dir, 0)?;
+    let Some(snapshot) = storage.snapshot() else { return Ok(None) };
+    let keys = snapshot
+        .verify_checkpoint(&|_| Ok(()))
+        .map_err(|error| files::checkpoint_error(&storage, &error))?;
+    let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let (mut tables, mut table_bytes, mut damaged) = (0, 0, Vec::new());
+    for (path, bytes, is_intact) in snapshot.verify_tables() {
+        (tables, table_bytes) = (tables + 1, table_bytes + bytes);
+        damaged.extend((!is_intact).then(|| name(path)));
+        progress(bytes);
+    }
+    let ((path, bytes), last) =
+        (snapshot.checkpoint_file(), Index::new(meta.last_log_id.map_or(0, |id| id.index)));
+    Ok(Some(SnapshotReport { file: name(path), bytes, keys, last, tables, table_bytes, damaged }))
 }

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use openraft::RaftState;
 use openraft::raft::AppendEntriesRequest;
 
-use super::files::SnapshotFile;
+use super::files::SnapshotFiles;
 use super::receive::{ChunkOutcome, Installation};
 use crate::followers::SnapshotProgress;
 use crate::raft::network::inbound::{SenderRole, check_sender, malformed_refusal, stopped_refusal};
@@ -80,18 +80,19 @@ impl Raft {
     async fn write_chunk(&self, chunk: SnapshotChunk) -> Result<ChunkOutcome, Refusal> {
         let this = self.clone();
         let take = move || {
-            let taken = this.inner.incoming.receive_chunk(&chunk)?;
+            let taken =
+                this.inner.incoming.receive_chunk(&chunk, !this.divergence().is_suspect())?;
             let ChunkOutcome::Complete(file, installation) = taken else { return Ok(taken) };
             // Started here, because the sender of the last chunk may be gone by now.
             this.spawn_install(file, installation.clone());
             Ok::<_, io::Error>(ChunkOutcome::AlreadyComplete(installation))
         };
         let taken = self.inner.context.tasks.spawn_blocking("snapshot-receive", take).await;
-        taken.map_err(stopped_refusal)?.map_err(stopped_refusal)
+        taken.map_err(stopped_refusal)?.map_err(refusal)
     }
 
     /// Installs the snapshot in a task, even if no sender asks for it any more.
-    fn spawn_install(&self, received: SnapshotFile, installation: Arc<Installation>) {
+    fn spawn_install(&self, received: SnapshotFiles, installation: Arc<Installation>) {
         let this = self.clone();
         self.inner.context.tasks.spawn("snapshot-arrival", OnError::Log, async move {
             let result = this.decode_and_install(received, &installation).await;
@@ -102,7 +103,7 @@ impl Raft {
 
     async fn decode_and_install(
         &self,
-        received: SnapshotFile,
+        received: SnapshotFiles,
         installation: &Arc<Installation>,
     ) -> Result<(), Refusal> {
         let stop = self.inner.context.tasks.stop_token();
@@ -110,8 +111,10 @@ impl Raft {
         let context = self.inner.context.clone();
         let decode = move || {
             process::run_at_low_priority(|| {
-                received.report_if_oversized(&context);
-                let progress = |at| shared.report_decoded_bytes(at);
+                context.report_if_oversized(received.files.state_bytes());
+                // The tables need no decoding.
+                let tables = shared.id.total.saturating_sub(received.files.checkpoint_file().1);
+                let progress = |at| shared.report_decoded_bytes(tables + at);
                 received.into_decoded(&shared.id.meta, &context.memory, &progress)
             })
         };
@@ -124,10 +127,7 @@ impl Raft {
                 return Err(stopped_refusal("this node is stopping"));
             }
         };
-        let snapshot = decoded.map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidData | io::ErrorKind::Unsupported => malformed_refusal(error),
-            _ => stopped_refusal(error),
-        })?;
+        let snapshot = decoded.map_err(refusal)?;
         let vote = *installation.vote();
         // The node may have received these entries in another way.
         if is_covered(vote, meta.last_log_id, self.locally_committed())? {
@@ -181,6 +181,13 @@ impl Raft {
         let forgotten = self.inner.context.tasks.spawn_blocking("snapshot-forget", forget).await;
         // A panic was already reported.
         drop(forgotten);
+    }
+}
+
+fn refusal(error: io::Error) -> Refusal {
+    match error.kind() {
+        io::ErrorKind::InvalidData | io::ErrorKind::Unsupported => malformed_refusal(error),
+        _ => stopped_refusal(error),
     }
 }
 

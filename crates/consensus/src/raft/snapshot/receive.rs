@@ -3,10 +3,9 @@
 //!
 //! # Invariants
 //! - Received chunks are not sent again while the leader sends the same snapshot. The response
-//!   says where to continue. This is so for a new leader too, if its snapshot has the same
-//!   bytes. If not, the checksum is wrong, and the snapshot is sent again.
+//!   says where to continue. It also skips the tables that this node has.
 //! - There is one incoming snapshot at a time. When another one starts, the decoding of the
-//!   previous one soon ends, and its file is removed.
+//!   previous one soon ends, and its files are removed.
 //! - Every message gets a response within [`INSTALL_WAIT_MAX`] plus the time that the disk
 //!   needs.
 
@@ -17,10 +16,11 @@ use std::time::Duration;
 
 use bitacora_os::{LockGuard, lock};
 use bitacora_peer::Refusal;
+use bitacora_storage::{IncomingSnapshot, Storage};
 use bitacora_types::Index;
 use tokio::sync::watch;
 
-use super::files::{PartialSnapshot, SnapshotFile, SnapshotStore};
+use super::files::SnapshotFiles;
 use crate::followers::SnapshotProgress;
 use crate::raft::network::messages::{ChunkResponse, SnapshotChunk};
 use crate::raft::types::{SnapshotMeta, Vote};
@@ -29,11 +29,12 @@ use crate::raft::types::{SnapshotMeta, Vote};
 /// every sender waits longer than this.
 const INSTALL_WAIT_MAX: Duration = Duration::from_millis(250);
 
-/// Identifies a snapshot. It has the same bytes on every node.
+/// Identifies the stream of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SnapshotId {
     pub(crate) meta: SnapshotMeta,
-    total: u64,
+    pub(super) total: u64,
+    fingerprint: u32,
 }
 
 impl SnapshotId {
@@ -50,16 +51,14 @@ pub(crate) struct SnapshotReceiver {
 }
 
 struct ReceiverState {
-    snapshots: SnapshotStore,
+    storage: Arc<Storage>,
     stage: Stage,
-    /// Makes the name of each file unique.
-    file_number: u64,
 }
 
 enum Stage {
     Idle,
     /// Its chunks are arriving.
-    Partial(SnapshotId, PartialSnapshot),
+    Partial(SnapshotId, Box<IncomingSnapshot>),
     /// All chunks have arrived.
     Complete(Arc<Installation>),
 }
@@ -69,18 +68,14 @@ pub(crate) enum ChunkOutcome {
     /// There is more to come: the sender continues at this offset.
     ContinueAt(u64),
     /// This was the last chunk. The caller must decode and install the snapshot.
-    Complete(SnapshotFile, Arc<Installation>),
+    Complete(SnapshotFiles, Arc<Installation>),
     /// All chunks had arrived before.
     AlreadyComplete(Arc<Installation>),
 }
 
 impl SnapshotReceiver {
-    /// Stores incoming snapshots in the directory of `snapshots`. `now` is the monotonic clock.
-    pub(crate) fn new(snapshots: SnapshotStore, now: Duration) -> Self {
-        // After a restart within the process, a request may still hold the previous receiver, which
-        // removes its file when it is dropped.
-        let file_number = u64::try_from(now.as_nanos()).unwrap_or_default();
-        let receiving = Mutex::new(ReceiverState { snapshots, stage: Stage::Idle, file_number });
+    pub(crate) fn new(storage: Arc<Storage>) -> Self {
+        let receiving = Mutex::new(ReceiverState { storage, stage: Stage::Idle });
         Self { receiving, progress: Arc::new(watch::Sender::new(None)) }
     }
 
@@ -93,9 +88,14 @@ impl SnapshotReceiver {
     /// not fit, the result has the offset that does. Blocks.
     /// After an error the received chunks are removed: an incomplete snapshot must not use the
     /// space of a full disk, and after a failed sync it is not known which bytes are on the disk.
-    pub(crate) fn receive_chunk(&self, chunk: &SnapshotChunk) -> io::Result<ChunkOutcome> {
+    /// See [`IncomingSnapshot::new`] for `keeps_tables`.
+    pub(crate) fn receive_chunk(
+        &self,
+        chunk: &SnapshotChunk,
+        keeps_tables: bool,
+    ) -> io::Result<ChunkOutcome> {
         let mut receiving = lock(&self.receiving);
-        receiving.add(chunk, &self.progress).inspect_err(|_| {
+        receiving.add(chunk, keeps_tables, &self.progress).inspect_err(|_| {
             self.progress.send_replace(None);
         })
     }
@@ -115,9 +115,14 @@ impl ReceiverState {
     fn add(
         &mut self,
         chunk: &SnapshotChunk,
+        keeps_tables: bool,
         progress: &Arc<watch::Sender<Option<SnapshotProgress>>>,
     ) -> io::Result<ChunkOutcome> {
-        let id = SnapshotId { meta: chunk.meta.clone(), total: chunk.total };
+        let id = SnapshotId {
+            meta: chunk.meta.clone(),
+            total: chunk.total,
+            fingerprint: chunk.fingerprint,
+        };
         let is_first = chunk.offset == 0;
         let mut file = match std::mem::replace(&mut self.stage, Stage::Idle) {
             // After a failure, a sender that starts at the beginning gets another attempt.
@@ -130,32 +135,29 @@ impl ReceiverState {
             other if is_first => {
                 // First, because the next snapshot needs the space.
                 abandon(other);
-                self.file_number = self.file_number.wrapping_add(1);
-                self.snapshots.create_partial(self.file_number, id.total)?
+                Box::new(IncomingSnapshot::new(self.storage.clone(), id.total, keeps_tables))
             }
             other => {
                 self.stage = other;
                 return Ok(ChunkOutcome::ContinueAt(0));
             }
         };
-        if file.length() == chunk.offset {
-            file.append(&chunk.bytes)?;
-        }
-        let received = file.length();
+        let complete =
+            if file.position() == chunk.offset { file.append(&chunk.bytes)? } else { None };
+        let received = file.position();
         progress.send_replace(Some(SnapshotProgress { received, ..id.initial_progress() }));
-        if received < id.total {
+        let Some(snapshot) = complete else {
             self.stage = Stage::Partial(id, file);
             return Ok(ChunkOutcome::ContinueAt(received));
-        }
-        let file = file.finish()?;
+        };
         let installation = Installation::new(id, chunk.vote, progress.clone());
         let installation = Arc::new(installation);
         self.stage = Stage::Complete(installation.clone());
-        Ok(ChunkOutcome::Complete(file, installation))
+        Ok(ChunkOutcome::Complete(Arc::new(snapshot).into(), installation))
     }
 }
 
-/// Its file is removed now, or when its decoding ends, which is soon.
+/// Its files are unused from now on, or when its decoding ends, which is soon.
 fn abandon(stage: Stage) {
     if let Stage::Complete(installation) = stage {
         installation.supersede();
@@ -239,149 +241,123 @@ impl Installation {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
     use std::path::Path;
 
     use bitacora_os::fake::MemDisk;
+    use bitacora_state::State;
+    use bitacora_storage::Retention;
     use bytes::Bytes;
 
     use super::*;
     use crate::raft::network::inbound::{malformed_refusal, stopped_refusal};
+    use crate::raft::snapshot::files::recover_on;
     use crate::raft::types::log_id;
 
-    const DIR: &str = "/data";
+    const END: u64 = 1000;
 
-    fn incoming(disk: &MemDisk) -> SnapshotReceiver {
-        incoming_since(disk, Duration::ZERO)
+    fn storage(disk: &MemDisk) -> Arc<Storage> {
+        recover_on(Arc::new(disk.clone()), Path::new("/data")).unwrap().0
     }
 
-    fn incoming_since(disk: &MemDisk, now: Duration) -> SnapshotReceiver {
-        let opened = SnapshotStore::open(Arc::new(disk.clone()), Path::new(DIR), u64::MAX);
-        SnapshotReceiver::new(opened.unwrap().0, now)
-    }
-
-    /// A chunk of a snapshot of ten bytes that covers the entries up to `last`.
-    fn chunk(term: u64, last: u64, offset: u64, bytes: &'static [u8]) -> SnapshotChunk {
+    /// Receives a part of a snapshot that covers the entries up to `last`.
+    fn receive(
+        to: &SnapshotReceiver,
+        term: u64,
+        last: u64,
+        part: Range<u64>,
+    ) -> io::Result<ChunkOutcome> {
+        let files = storage(&MemDisk::new()).checkpoint(&State::new().view(), Bytes::new())?;
         let meta = SnapshotMeta { last_log_id: Some(log_id(1, last)), ..SnapshotMeta::default() };
-        let (vote, bytes) = (Vote::new_committed(term, 1), Bytes::from_static(bytes));
-        SnapshotChunk { vote, meta, offset, total: 10, bytes }
+        let (vote, bytes) =
+            (Vote::new_committed(term, 1), files.read_stream(part.start, part.end - part.start)?);
+        to.receive_chunk(
+            &SnapshotChunk {
+                vote,
+                meta,
+                offset: part.start,
+                total: files.stream_bytes(),
+                fingerprint: 0,
+                bytes,
+            },
+            true,
+        )
     }
 
-    fn next_offset(incoming: &SnapshotReceiver, chunk: &SnapshotChunk) -> Option<u64> {
-        match incoming.receive_chunk(chunk).unwrap() {
-            ChunkOutcome::ContinueAt(next) => Some(next),
-            ChunkOutcome::Complete(..) | ChunkOutcome::AlreadyComplete(_) => None,
-        }
+    fn next(outcome: io::Result<ChunkOutcome>) -> u64 {
+        let ChunkOutcome::ContinueAt(next) = outcome.unwrap() else { panic!("it is complete") };
+        next
     }
 
-    fn files(disk: &MemDisk) -> usize {
-        disk.file_lengths().len()
+    fn complete(outcome: io::Result<ChunkOutcome>) -> Arc<Installation> {
+        let ChunkOutcome::Complete(_, it) = outcome.unwrap() else { panic!("it is not complete") };
+        it
     }
 
-    #[test]
-    fn a_receiver_from_before_a_restart_does_not_remove_the_file_of_the_next_one() {
-        let disk = MemDisk::new();
-        let old = incoming(&disk);
-        next_offset(&old, &chunk(1, 9, 0, b"0123"));
-        let new = incoming_since(&disk, Duration::from_millis(1));
-        next_offset(&new, &chunk(1, 9, 0, b"0123"));
-        drop(old);
-        assert_eq!(files(&disk), 1);
+    /// Without the manifest.
+    fn files(disk: &MemDisk, receiver: &SnapshotReceiver) -> usize {
+        lock(&receiver.receiving).storage.maintain(&Retention::default()).unwrap();
+        disk.file_lengths().len() - 1
     }
 
     #[test]
     fn restarted_sender_learns_where_to_resume() {
-        let disk = MemDisk::new();
-        let incoming = incoming(&disk);
-        assert_eq!(next_offset(&incoming, &chunk(1, 9, 0, b"0123")), Some(4));
-        assert_eq!(next_offset(&incoming, &chunk(1, 9, 0, b"0123")), Some(4));
-        assert_eq!(next_offset(&incoming, &chunk(2, 9, 0, b"0123")), Some(4));
-        assert_eq!(next_offset(&incoming, &chunk(2, 9, 8, b"89")), Some(4), "a gap");
-        assert_eq!(
-            next_offset(&incoming, &chunk(2, 8, 4, b"4567")),
-            Some(0),
-            "a part of another snapshot"
-        );
-        assert_eq!(incoming.progress().unwrap().received, 4);
-        let last = chunk(2, 9, 4, b"456789");
-        let ChunkOutcome::Complete(file, installation) = incoming.receive_chunk(&last).unwrap()
-        else {
-            panic!("all parts have arrived")
-        };
-        assert_eq!(file.read(0, 100).unwrap(), b"0123456789"[..]);
-        // The last chunk again, then a poll and a first chunk from the next leader.
-        for again in [last, chunk(3, 9, 10, b""), chunk(3, 9, 0, b"0123")] {
-            assert!(matches!(incoming.receive_chunk(&again), Ok(ChunkOutcome::AlreadyComplete(_))));
+        let to = SnapshotReceiver::new(storage(&MemDisk::new()));
+        for (term, part) in [(1, 0..60), (1, 0..60), (2, 0..60), (2, 80..90)] {
+            assert_eq!(next(receive(&to, term, 9, part)), 60);
         }
-        assert_eq!(
-            *installation.vote(),
-            Vote::new_committed(3, 1),
-            "installed with the vote of the last sender"
-        );
+        assert_eq!(next(receive(&to, 2, 8, 60..70)), 0, "a part of another snapshot");
+        assert_eq!(to.progress().unwrap().received, 60);
+        let installation = complete(receive(&to, 2, 9, 60..END));
+        for again in [60..END, END..END, 0..60] {
+            assert!(matches!(receive(&to, 3, 9, again), Ok(ChunkOutcome::AlreadyComplete(_))));
+        }
+        assert_eq!(*installation.vote(), Vote::new_committed(3, 1), "the vote of the last sender");
     }
 
     #[test]
     fn another_snapshot_ends_the_decoding_of_the_previous_one_and_removes_its_file() {
         let disk = MemDisk::new();
-        let incoming = incoming(&disk);
-        next_offset(&incoming, &chunk(1, 9, 0, b"0123"));
-        next_offset(&incoming, &chunk(1, 10, 0, b"0123"));
-        assert_eq!(files(&disk), 1);
-        let last = incoming.receive_chunk(&chunk(1, 10, 4, b"456789")).unwrap();
-        let ChunkOutcome::Complete(file, installation) = last else {
-            panic!("all parts have arrived")
-        };
+        let to = SnapshotReceiver::new(storage(&disk));
+        next(receive(&to, 1, 9, 0..60));
+        let installation = complete(receive(&to, 1, 10, 0..END));
         installation.report_decoded_bytes(5).unwrap();
-        assert_eq!(incoming.progress().unwrap().decoded, 5);
-        next_offset(&incoming, &chunk(1, 11, 0, b"0123"));
+        assert_eq!(to.progress().unwrap().decoded, 5);
+        next(receive(&to, 1, 11, 0..60));
         assert!(installation.report_decoded_bytes(6).is_err(), "it is no longer needed");
-        drop(file);
-        assert_eq!(files(&disk), 1);
         installation.finish(Err(stopped_refusal("given up")));
-        assert_eq!(incoming.progress().unwrap().received, 4, "the progress of the next snapshot");
+        assert_eq!((files(&disk, &to), to.progress().unwrap().received), (1, 60));
     }
 
     #[test]
     fn after_a_failure_the_same_snapshot_can_be_sent_again() {
         let disk = MemDisk::new();
-        let incoming = incoming(&disk);
-        let all = chunk(1, 9, 0, b"0123456789");
-        let Ok(ChunkOutcome::Complete(_, installation)) = incoming.receive_chunk(&all) else {
-            panic!("all parts have arrived")
-        };
-        installation.finish(Err(malformed_refusal("a flipped bit")));
-        let polled = incoming.receive_chunk(&chunk(1, 9, 10, b""));
+        let to = SnapshotReceiver::new(storage(&disk));
+        // The file is created, written and synced. The sync fails.
+        disk.fail_at_call(disk.mutating_call_count() + 2);
+        assert!(receive(&to, 1, 9, 0..END).is_err());
+        assert_eq!(next(receive(&to, 1, 9, END..END)), 0, "it is not on the disk");
+        complete(receive(&to, 1, 9, 0..END)).finish(Err(malformed_refusal("a flipped bit")));
         assert!(
-            matches!(polled, Ok(ChunkOutcome::AlreadyComplete(_))),
-            "the sender learns the reason"
+            matches!(receive(&to, 1, 9, END..END), Ok(ChunkOutcome::AlreadyComplete(_))),
+            "the sender learns why"
         );
-        assert!(matches!(incoming.receive_chunk(&all), Ok(ChunkOutcome::Complete(..))));
+        complete(receive(&to, 1, 9, 0..END));
     }
 
     #[test]
     fn a_snapshot_that_does_not_fit_or_is_not_needed_uses_no_space() {
         let disk = MemDisk::new();
-        let incoming = incoming(&disk);
-        next_offset(&incoming, &chunk(1, 9, 0, b"0123"));
+        let to = SnapshotReceiver::new(storage(&disk));
+        next(receive(&to, 1, 9, 0..60));
         disk.set_capacity(disk.used_bytes());
-        assert!(incoming.receive_chunk(&chunk(1, 9, 4, b"4567")).is_err());
-        assert_eq!((files(&disk), incoming.progress()), (0, None));
+        assert!(receive(&to, 1, 9, 60..END).is_err());
+        assert_eq!((files(&disk, &to), to.progress()), (0, None));
         disk.set_capacity(u64::MAX);
-        assert_eq!(next_offset(&incoming, &chunk(1, 9, 4, b"4567")), Some(0), "from its beginning");
-        next_offset(&incoming, &chunk(1, 9, 0, b"0123"));
-        incoming.discard_if_applied(Some(Index::new(8)));
-        assert_eq!(files(&disk), 1, "it is still needed");
-        incoming.discard_if_applied(Some(Index::new(9)));
-        assert_eq!((files(&disk), incoming.progress()), (0, None));
-    }
-
-    #[test]
-    fn a_snapshot_whose_last_sync_failed_must_be_sent_again() {
-        let disk = MemDisk::new();
-        let incoming = incoming(&disk);
-        // The file is created, written and synced. The sync fails.
-        disk.fail_at_call(disk.mutating_call_count() + 2);
-        assert!(incoming.receive_chunk(&chunk(1, 9, 0, b"0123456789")).is_err());
-        assert!(disk.has_failed());
-        assert_eq!(next_offset(&incoming, &chunk(1, 9, 10, b"")), Some(0), "it is not on the disk");
+        next(receive(&to, 1, 9, 0..60));
+        to.discard_if_applied(Some(Index::new(8)));
+        assert_eq!(files(&disk, &to), 1, "it is still needed");
+        to.discard_if_applied(Some(Index::new(9)));
+        assert_eq!((files(&disk, &to), to.progress()), (0, None));
     }
 }

@@ -41,8 +41,8 @@ impl PeerClient {
         snapshot: Snapshot,
         sending: &SnapshotTransferGuard<'_>,
     ) -> Result<Vote, PeerError> {
-        let (meta, file) = (snapshot.meta, snapshot.snapshot);
-        let (shared, total) = (&self.shared, file.length());
+        let (meta, file) = (snapshot.meta, snapshot.snapshot.files);
+        let (shared, total, fingerprint) = (&self.shared, file.stream_bytes(), file.fingerprint());
         let (clock, tasks) = (&shared.context.os.clock, &shared.context.tasks);
         // `length` is that of the last chunk with bytes, which a probe may acknowledge.
         let (mut offset, mut length, mut is_probe) = (0, 0, true);
@@ -51,7 +51,8 @@ impl PeerClient {
         let mut progressed = clock.monotonic();
         let read = |offset| {
             let file = file.clone();
-            (offset, tasks.spawn_blocking("snapshot-read", move || file.read(offset, CHUNK_BYTES)))
+            let read = move || file.read_stream(offset, CHUNK_BYTES);
+            (offset, tasks.spawn_blocking("snapshot-read", read))
         };
         // The next chunk is read while this one is in transit.
         let mut ahead = read(0);
@@ -67,7 +68,8 @@ impl PeerClient {
                 length = bytes.len() as u64;
                 ahead = read(offset + length);
             }
-            let chunk = SnapshotChunk { vote, meta: meta.clone(), offset, total, bytes };
+            let chunk =
+                SnapshotChunk { vote, meta: meta.clone(), offset, total, fingerprint, bytes };
             let sent = clock.monotonic();
             let body = messages::encode_chunk(&chunk);
             let response = self.transfer(&Span::none(), Rpc::Snapshot, body, !is_probe).await;
@@ -96,9 +98,8 @@ impl PeerClient {
             if has_advanced {
                 (progressed, pause) = (now, POLL_INTERVAL);
             } else if now.saturating_sub(progressed) >= STALL_TIMEOUT || restarts > RESTARTS_MAX {
-                return Err(response
-                    .err()
-                    .unwrap_or_else(|| broken_rpc_error("the receiver makes no progress")));
+                let stalled = || broken_rpc_error("the receiver makes no progress");
+                return Err(response.err().unwrap_or_else(stalled));
             }
             let may_continue = has_advanced || (is_probe && response.is_ok());
             is_probe = response.is_err();
@@ -141,7 +142,7 @@ mod tests {
     use crate::followers::{ProgressTracker, SnapshotProgress};
     use crate::raft::election::heartbeat_stats::SentHeartbeats;
     use crate::raft::network::outbound::{Network, NetworkContext};
-    use crate::raft::snapshot::files::SnapshotStore;
+    use crate::raft::snapshot::files::recover_on;
     use crate::raft::types::{MemberNode, SnapshotMeta, log_id};
 
     const FOLLOWER: u64 = 2;
@@ -197,17 +198,24 @@ mod tests {
             let command = Command::Put {
                 expiry: bitacora_state::command::Expiry::Never,
                 key: Key::new(name).unwrap(),
-                value: Value::new(vec![7; 512 << 10]).unwrap(),
+                value: Value::new(
+                    (0..128_u32 << 10)
+                        .flat_map(|it| crc32c::crc32c(&it.to_le_bytes()).to_le_bytes())
+                        .collect::<Vec<_>>(),
+                )
+                .unwrap(),
                 precondition: Precondition::None,
             };
             let origin = "node1".parse().unwrap();
             let at = Position { term: Term::new(1), index: Index::new(index as u64) };
-            state.apply(at, Some(Proposal { wall_unix_ms: 0, origin, principal: None, command }));
+            state
+                .apply(at, Some(Proposal { wall_unix_ms: 0, origin, principal: None, command }))
+                .unwrap();
         }
         let meta = SnapshotMeta { last_log_id: Some(log_id(1, 1)), ..SnapshotMeta::default() };
         let disk = Arc::new(MemDisk::new());
-        let (snapshots, _) = SnapshotStore::open(disk, Path::new("/data"), u64::MAX).unwrap();
-        let snapshot = snapshots.build(&state.view(), &meta).unwrap();
+        let (snapshots, _) = recover_on(disk, Path::new("/data")).unwrap();
+        let snapshot = snapshots.checkpoint(&state.view(), Bytes::new()).unwrap().into();
         Snapshot { meta, snapshot }
     }
 
@@ -234,9 +242,9 @@ mod tests {
         };
         let client = Network(shared).new_client(FOLLOWER, &MemberNode::default()).await;
         let snapshot = snapshot();
-        let transfer = SnapshotProgress::new(1, snapshot.snapshot.length());
+        let transfer = SnapshotProgress::new(1, snapshot.snapshot.files.stream_bytes());
         let sending = followers.start_snapshot_transfer(RaftId::new(FOLLOWER), transfer);
-        let total = snapshot.snapshot.length();
+        let total = snapshot.snapshot.files.stream_bytes();
         let sent = client.send_snapshot(Vote::new_committed(1, 1), snapshot, &sending).await;
         if sent.is_ok() {
             let counted = format!("bitacora_snapshot_sent_bytes_total {total}");

@@ -8,6 +8,7 @@ use bitacora_config::LogConfig;
 use bitacora_os::{Os, lock};
 use bitacora_peer::envelope::NodeIdentity;
 use bitacora_state::StateView;
+use bitacora_storage::Import;
 use bitacora_types::Position;
 use bitacora_wal::thread::{self, Limits};
 use bitacora_wal::{CreatePolicy, Driver as _, NoopObserver, Slot, WalError};
@@ -15,12 +16,11 @@ use bytes::Bytes;
 
 use crate::raft::codec;
 use crate::raft::error::StartError;
-use crate::raft::snapshot::files::SnapshotStore;
+
 use crate::raft::types::{MemberNode, Membership, SnapshotMeta, StoredMembership, Vote, log_id};
 
 /// The only node of a new cluster.
 pub(crate) struct FirstNode<'a> {
-    pub(crate) data_dir: &'a Path,
     pub(crate) log_dir: &'a Path,
     pub(crate) address: NodeIdentity,
     pub(crate) member: MemberNode,
@@ -32,7 +32,7 @@ pub(crate) fn write_initial_files(
     os: &Os,
     node: FirstNode<'_>,
     last: Position,
-    state: &StateView,
+    (state, values): (&StateView, Import<'_>),
 ) -> Result<(), StartError> {
     let id = node.address.node.get();
     let nodes = BTreeMap::from([(id, node.member)]);
@@ -42,9 +42,8 @@ pub(crate) fn write_initial_files(
     let last_membership = StoredMembership::new(at, membership);
     // A term never decreases, so the new cluster continues in the term of the state.
     write_log(os, node.log_dir, node.address, &Vote::new(last.term.get(), id), last)?;
-    let (snapshots, _) = SnapshotStore::open(os.disk.clone(), node.data_dir, 0)?;
-    snapshots.build(state, &SnapshotMeta { last_log_id: at, last_membership })?;
-    Ok(())
+    let meta = SnapshotMeta { last_log_id: at, last_membership };
+    Ok(values.commit(state, codec::encode_snapshot_meta(&meta))?)
 }
 
 /// Writes a log without entries that continues after `last`.

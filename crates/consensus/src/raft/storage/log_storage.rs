@@ -35,6 +35,8 @@ pub(super) const READ_MAX_BYTES: u64 = 1 << 20;
 /// The raft log of one node. Clones are the same log.
 #[derive(Clone)]
 pub(crate) struct LogStorage {
+    /// Whether the replay has ended early. openraft would apply the rest before it starts.
+    pub(crate) hides_commit_hint: bool,
     pub(crate) wal: bitacora_wal::Handle,
     /// Where this node's own fdatasyncs are reported.
     pub(crate) followers: Arc<ProgressTracker>,
@@ -224,7 +226,9 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         self.followers.merge_acknowledged(known);
         // Without its entry the hint is useless, and openraft would refuse to start with it.
         let entry = self.try_get_log_entries(hint.index..=hint.index).await?.pop();
-        Ok(entry.map(|entry| entry.log_id).filter(|found| *found == hint))
+        Ok(entry
+            .map(|entry| entry.log_id)
+            .filter(|found| *found == hint && !self.hides_commit_hint))
     }
 
     async fn append<I>(

@@ -3,13 +3,14 @@
 //! All entries of the log are applied. The node does not know whether the last ones were committed,
 //! but clients may have their receipts.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use bitacora_os::disk::Disk;
-use bitacora_state::command::decode_proposal;
-use bitacora_state::{HistoryLimit, State};
-use bitacora_types::Index;
+use bitacora_os::Os;
+use bitacora_state::command::{Proposal, decode_proposal};
+use bitacora_state::{ReadError, State};
+use bitacora_types::{Index, Key, Position};
 use bitacora_wal::ReadOnlyLog;
 use openraft::EntryPayload;
 
@@ -20,32 +21,50 @@ use crate::raft::types::{Entry, SnapshotMeta, StoredMembership, position};
 
 const READ_BYTES: u64 = 4 << 20;
 
-/// The newest snapshot, and the entries that follow it.
-pub(crate) fn replay_files(
-    disk: &dyn Disk,
-    data_dir: &Path,
-    log_dir: &Path,
-) -> Result<(SnapshotMeta, State), StartError> {
-    let (mut meta, mut state) = match files::newest(disk, data_dir, 0)? {
-        None => Default::default(),
-        Some((name, file)) => {
-            files::decode(&file).map_err(|error| StartError::from_snapshot_error(name, &error))?
+/// The cache of values.
+const CACHE_BYTES: u64 = 8 << 20;
+
+/// What a backup has skipped because of damaged values.
+#[derive(Debug, Default)]
+pub struct Salvage {
+    /// The keys that it lacks.
+    pub lost_keys: BTreeSet<Key>,
+    /// The first entry that has read a damaged value, as if it were empty. From it on, transactions
+    /// that compare such a value may have taken the other branch.
+    pub first_uncertain: Option<Index>,
+}
+
+impl Salvage {
+    /// Keys that were overwritten since their value was cleared are not lost.
+    fn remove_lost_keys(&mut self, state: &mut State) {
+        let view = state.view().blocking();
+        self.lost_keys.retain(|key| view.get(key).is_some_and(|entry| entry.stored_len() == 0));
+        let unreadable = view.iter().filter(|(key, entry)| view.values().load(key, entry).is_err());
+        self.lost_keys.extend(unreadable.map(|(key, _)| key.clone()));
+        for key in &self.lost_keys {
+            state.remove_damaged_key(key);
         }
-    };
-    state.set_history_limit(HistoryLimit::of_bytes(0));
-    let log = ReadOnlyLog::open(disk, log_dir, state.current().applied().map(|at| at.index))?;
+    }
+}
+
+/// The newest snapshot, and the entries that follow it. With `salvage`, damaged values are no error.
+pub(crate) fn replay_files(
+    os: &Os,
+    (data_dir, log_dir): (&Path, &Path),
+    mut salvage: Option<&mut Salvage>,
+) -> Result<(SnapshotMeta, State), StartError> {
+    let (storage, mut meta) = files::open(os, data_dir, CACHE_BYTES)?;
+    let mut state = storage.load().map_err(|error| files::checkpoint_error(&storage, &error))?;
+    let log = ReadOnlyLog::open(&*os.disk, log_dir, state.current().applied().map(|at| at.index))?;
     let next = state.current().next_index();
     if let Some(purged) = log.report.purged.filter(|purged| *purged >= next) {
         return Err(StartError::NoSnapshot(purged));
     }
-    if !continues_snapshot(&log, &meta)? {
-        return Ok((meta, state));
-    }
-    loop {
-        let entries = read(&log, state.current().next_index(), READ_BYTES)?;
-        if entries.is_empty() {
-            return Ok((meta, state));
-        }
+    let has_entries = continues_snapshot(&log, &meta)?;
+    while has_entries
+        && let entries = read(&log, state.current().next_index(), READ_BYTES)?
+        && !entries.is_empty()
+    {
         for Entry { log_id, payload } in entries {
             meta.last_log_id = Some(log_id);
             let proposal = match payload {
@@ -56,7 +75,32 @@ pub(crate) fn replay_files(
                 }
                 EntryPayload::Blank => None,
             };
-            state.apply(position(log_id), proposal);
+            apply(&mut state, position(log_id), proposal.as_ref(), salvage.as_deref_mut())
+                .map_err(invalid)?;
+        }
+    }
+    if let Some(salvage) = salvage {
+        salvage.remove_lost_keys(&mut state);
+    }
+    Ok((meta, state))
+}
+
+fn apply(
+    state: &mut State,
+    at: Position,
+    proposal: Option<&Proposal>,
+    mut salvage: Option<&mut Salvage>,
+) -> Result<(), ReadError> {
+    loop {
+        match (state.apply_blocking(at, proposal.cloned()), &mut salvage) {
+            (Err(ReadError::Damaged(Some(key))), Some(salvage))
+                if !salvage.lost_keys.contains(&key) =>
+            {
+                salvage.first_uncertain.get_or_insert(at.index);
+                state.clear_damaged_value(&key);
+                salvage.lost_keys.insert(key);
+            }
+            (applied, _) => return applied.map(drop),
         }
     }
 }

@@ -1,9 +1,9 @@
 //! openraft's state machine: applies entries to the state, and creates and installs snapshots.
 //!
-//! The state is in memory. At a start it is restored from the newest snapshot and the log. Entries
+//! At a start, the state is restored from the newest snapshot and the log. Entries
 //! are applied on the runtime's thread: once an index is announced as applied, all readers see it.
-//! An entry that takes long is applied to a clone of the state on another thread, so that
-//! heartbeats and elections do not wait for it.
+//! An entry that takes long or reads from disk is applied to a clone of the state on another thread,
+//! so that heartbeats and elections do not wait for it (`blocking`).
 //!
 //! # Invariants
 //! - Every entry with a responder gets a response. Otherwise its client would wait for ever.
@@ -18,6 +18,8 @@
 //! - Entries that were in the log below an installed snapshot are never shown. They may be
 //!   entries of a deposed leader that were never committed.
 
+mod blocking;
+
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, RwLock};
@@ -25,58 +27,66 @@ use std::time::Duration;
 
 use bitacora_config::LogConfig;
 use bitacora_os::panic::AbortOnPanicGuard;
-use bitacora_os::{LockGuard, disk, lock, process};
+use bitacora_os::{LockGuard, lock, process};
 use bitacora_state::command::txn::{Txn, TxnKind};
 use bitacora_state::command::{self, Command, Outcome, Proposal};
-use bitacora_state::{HistoryLimit, State, StateHash, StateView, snapshot};
+use bitacora_state::snapshot::{self, Form};
+use bitacora_state::{ReadError, State, StateHash, StateView};
+use bitacora_storage::Storage;
 use bitacora_telemetry::metrics::{OkOrError, SnapshotOp};
-use bitacora_types::Index;
+use bitacora_types::{Index, whole_ms};
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+pub use self::blocking::BlockedApply;
+pub(crate) use self::blocking::can_retry;
 use super::hashes::RecentHashes;
 use super::outcome_capture::OutcomeCaptures;
 use crate::context::Context;
 use crate::followers::DiskSpace;
-use crate::raft::snapshot::files::{SnapshotFile, SnapshotStore};
+use crate::raft::codec::encode_snapshot_meta;
+use crate::raft::snapshot::files::{SnapshotFiles, snapshot_meta};
 use crate::raft::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, position};
 
 /// Number of entries that are applied before other tasks may run.
 const APPLY_BURST: u32 = 256;
 /// An entry with this cost takes more than about 10 ms (`StateView::apply_cost`).
 const HEAVY_COST: u64 = 8192;
-/// No entry changes more keys.
-const COST_MAX: u64 = 1 << 20;
+
 /// After a snapshot that is shorter than this, the next one does not wait.
 const SMALL_SNAPSHOT_BYTES: u64 = 8 << 20;
 /// After a longer snapshot, the next one waits until the applied entries are this many times its
 /// keys, or the applied bytes this many times its size.
 const AMORTIZATION_FACTOR: u64 = 4;
-/// Limit of that wait: this many times `snapshot_entries`, or `snapshot_log_bytes`. If the last
-/// snapshot has more keys or bytes than that, its own number is the limit.
+/// Limit of that wait: this many times `snapshot_entries`, or [`AMORTIZATION_FACTOR`] times
+/// `snapshot_log_bytes`. If the last snapshot has more keys or bytes, its own number is the limit.
 const DEFERRAL_FACTOR_MAX: u64 = 10;
 /// The wait ends if the disk does not have space for this many snapshots, beside the space that is
 /// kept free.
 const SNAPSHOT_HEADROOM: u64 = 2;
-/// Interval between two attempts to write a snapshot while the disk has too little space.
-const NO_SPACE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
+type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFiles>;
 
 /// The replicated state of one node. openraft, readers and the builder of snapshots share it.
 #[derive(Clone)]
 pub(crate) struct StateMachine {
     shared: Arc<Shared>,
+    /// Whether an entry that must wait for a repair or for disk space fails with `WouldBlock`.
+    is_replaying: bool,
 }
 
 struct Shared {
     state: RwLock<State>,
     last: Mutex<AppliedMeta>,
     applied: watch::Sender<Option<Index>>,
-    snapshots: SnapshotStore,
+    storage: Arc<Storage>,
+    /// Held during a flush.
+    flushing: tokio::sync::Mutex<()>,
+    flush_due: Notify,
+    blocked: Mutex<Option<BlockedApply>>,
     since_snapshot: Mutex<SinceSnapshot>,
     hashes: Mutex<RecentHashes>,
     gaps: GapPolicy,
@@ -93,7 +103,7 @@ const CLEANUP_GRACE: Duration = Duration::from_secs(2);
 struct SinceSnapshot {
     /// When it was complete; `None` while it is being written.
     completed_at: Option<Duration>,
-    /// Keys and recent changes.
+
     keys: u64,
     length: u64,
     entries: u64,
@@ -104,8 +114,8 @@ struct SinceSnapshot {
 impl SinceSnapshot {
     /// Starts to count again after a snapshot of `view`.
     fn snapshot(view: &StateView, completed_at: Option<Duration>) -> Self {
-        let length = snapshot::encoded_len(view, &[]);
-        let keys = (view.len() as u64).saturating_add(view.history_len());
+        let length = snapshot::encoded_len(view, &[], Form::Checkpoint);
+        let keys = view.len() as u64;
         Self { completed_at, keys, length, entries: 0, bytes: 0 }
     }
 
@@ -116,7 +126,7 @@ impl SinceSnapshot {
         }
     }
 
-    /// Whether the next snapshot is due. A snapshot costs a write of the whole state, and saves
+    /// Whether the next snapshot is due. A snapshot costs a write of the whole index, and saves
     /// reading the log at the next start. The size of the last snapshot is the measure, because the
     /// state itself may grow as fast as the log.
     fn is_due(&self, log: &LogConfig, space: DiskSpace, now: Duration) -> bool {
@@ -131,7 +141,8 @@ impl SinceSnapshot {
         let is_worth_it = self.length < SMALL_SNAPSHOT_BYTES
             || (is_settled && space.free < needed)
             || self.entries >= worth(self.keys, many)
-            || self.bytes >= worth(self.length, log.snapshot_log_bytes);
+            || self.bytes
+                >= worth(self.length, log.snapshot_log_bytes.saturating_mul(AMORTIZATION_FACTOR));
         is_wanted && is_worth_it
     }
 }
@@ -153,11 +164,11 @@ impl Shared {
 
     /// Records why the node will exit: openraft stops at this error and reports only its own text.
     fn report_failure(&self, error: &io::Error) {
-        self.context.health.report_failure(&format_args!("a snapshot cannot be stored: {error}"));
+        self.context.health.report_failure(&format_args!("the state cannot be stored: {error}"));
     }
 
     /// A wrong state must not replace the good snapshot and the log, from which a restart heals it.
-    fn write_snapshot(&self, view: &StateView, meta: &SnapshotMeta) -> io::Result<SnapshotFile> {
+    fn write_snapshot(&self, view: &StateView, meta: &SnapshotMeta) -> io::Result<SnapshotFiles> {
         let divergence = &self.context.divergence;
         if !divergence.is_suspect()
             && let Err(corruption) = view.check_all()
@@ -167,7 +178,7 @@ impl Shared {
         if divergence.is_suspect() {
             return Err(io::Error::new(io::ErrorKind::WouldBlock, "the state has diverged"));
         }
-        self.snapshots.build(view, meta)
+        Ok(self.storage.checkpoint(view, encode_snapshot_meta(meta))?.into())
     }
 
     fn count_snapshot(&self, op: SnapshotOp, result: OkOrError, started: Instant) {
@@ -189,19 +200,13 @@ struct AppliedMeta {
 impl StateMachine {
     /// Starts with the content of the newest snapshot.
     pub(crate) fn new(
-        snapshots: SnapshotStore,
-        restored: Option<(SnapshotMeta, State)>,
+        storage: Arc<Storage>,
+        (meta, state): (SnapshotMeta, State),
         context: Arc<Context>,
     ) -> Self {
-        let (last, mut state) = match restored {
-            Some((meta, state)) => {
-                let (log_id, membership) = (meta.last_log_id, meta.last_membership);
-                // openraft has corrected the log before anyone reads it.
-                (AppliedMeta { log_id, membership, visible_from: Index::default() }, state)
-            }
-            None => (AppliedMeta::default(), State::default()),
-        };
-        state.set_history_limit(context.history);
+        let (log_id, membership) = (meta.last_log_id, meta.last_membership);
+        // openraft has corrected the log before anyone reads it.
+        let last = AppliedMeta { log_id, membership, visible_from: Index::default() };
         let since_snapshot =
             SinceSnapshot::snapshot(&state.view(), Some(context.os.clock.monotonic()));
         let applied = watch::Sender::new(last.log_id.map(|id| Index::new(id.index)));
@@ -209,14 +214,34 @@ impl StateMachine {
             state: RwLock::new(state),
             last: Mutex::new(last),
             applied,
-            snapshots,
+            storage,
+            flushing: tokio::sync::Mutex::default(),
+            flush_due: Notify::new(),
+            blocked: Mutex::default(),
             since_snapshot: Mutex::new(since_snapshot),
             hashes: Mutex::default(),
             gaps: GapPolicy::Refused,
             captures: OutcomeCaptures::default(),
             context,
         };
-        Self { shared: Arc::new(shared) }
+        Self { shared: Arc::new(shared), is_replaying: false }
+    }
+
+    /// For the replay at a start, which must not wait: the node does not vote or repair before it ends.
+    pub(crate) fn replaying(&self) -> Self {
+        Self { is_replaying: true, ..self.clone() }
+    }
+
+    pub(crate) fn storage(&self) -> &Arc<Storage> {
+        &self.shared.storage
+    }
+
+    /// Changes before this time have expired. Neither this node's clock nor the leader's decides alone.
+    pub(crate) fn expired_unix_ms(&self) -> u64 {
+        let (context, newest) =
+            (&self.shared.context, self.with_state(StateView::history_end_unix_ms));
+        let now = context.os.clock.wall_unix_ms().min(newest.unwrap_or_default());
+        now.saturating_sub(whole_ms(context.log.history_max_age))
     }
 
     /// Accepts gaps between entries, for openraft's test suite.
@@ -250,12 +275,6 @@ impl StateMachine {
         change(&mut AbortOnPanicGuard::new(self.shared.state.write()));
     }
 
-    /// Sets the memory that the history may take, if its part of `memory_max_bytes` has that much.
-    pub(crate) fn set_history_limit(&self, max_bytes: u64) {
-        let limit = HistoryLimit { max_bytes, ..self.shared.context.history };
-        AbortOnPanicGuard::new(self.shared.state.write()).set_history_limit(limit);
-    }
-
     /// The current state, and the metadata for a snapshot of it.
     pub(crate) fn view_with_snapshot_meta(&self) -> (StateView, SnapshotMeta) {
         let state = AbortOnPanicGuard::new(self.shared.state.read());
@@ -274,6 +293,7 @@ impl StateMachine {
     fn builder(&self) -> SnapshotBuilder {
         let (view, meta) = self.view_with_snapshot_meta();
         *self.shared.since_snapshot() = SinceSnapshot::snapshot(&view, None);
+        self.shared.storage.begin_checkpoint(&view);
         SnapshotBuilder { machine: self.clone(), view, meta }
     }
 
@@ -296,20 +316,17 @@ impl StateMachine {
         self.shared.since_snapshot().bytes
     }
 
-    /// Whether a new snapshot is due: enough was applied since the last one, or the disk has
-    /// corrupted it.
-    pub(crate) fn is_snapshot_due(&self, log: &LogConfig, space: DiskSpace) -> bool {
+    /// Whether a new snapshot is due: enough was applied since the last one, or the storage needs one.
+    pub(crate) fn is_snapshot_due(&self, space: DiskSpace) -> bool {
         let (context, since) = (&self.shared.context, *self.shared.since_snapshot());
-        // A restart must free memory, but replaying a long log would take the same memory again.
-        let may_restart = since.bytes >= context.state_max_bytes / 4 && context.memory.is_high();
-        since.is_due(log, space, context.os.clock.monotonic())
-            || may_restart
-            || self.shared.snapshots.is_corrupt()
+        since.is_due(&context.log, space, context.os.clock.monotonic())
+            || self.shared.storage.is_checkpoint_due(self.expired_unix_ms())
     }
 
     /// Whether the newest snapshot is ahead of the state.
     pub(crate) fn has_unloaded_snapshot(&self) -> bool {
-        self.shared.snapshots.current().is_some_and(|it| it.0.last_log_id > self.last().log_id)
+        let meta = self.shared.storage.snapshot().and_then(|it| snapshot_meta(&it).ok());
+        meta.is_some_and(|it| it.last_log_id > self.last().log_id)
     }
 
     fn last(&self) -> LockGuard<'_, AppliedMeta> {
@@ -318,13 +335,7 @@ impl StateMachine {
 
     async fn apply_entry(&self, entry: Entry) -> io::Result<Outcome> {
         let at = position(entry.log_id);
-        let proposal = match &entry.payload {
-            EntryPayload::Normal(payload) => {
-                let invalid = |e| io::Error::new(io::ErrorKind::InvalidData, e);
-                Some(command::decode_proposal(&payload.bytes).map_err(invalid)?)
-            }
-            EntryPayload::Blank | EntryPayload::Membership(_) => None,
-        };
+        let proposal = decode_proposal(&entry)?;
         if self.shared.gaps == GapPolicy::Refused
             && let Some(applied) = self.with_state(StateView::applied)
             && at.index != applied.index.next()
@@ -343,41 +354,34 @@ impl StateMachine {
             Command::Txn(Txn { kind: TxnKind::Tagged(tag), .. }) => Some(tag),
             _ => None,
         });
-        let outcome = match proposal {
-            Some(heavy) if is_heavy(&heavy) => Box::pin(self.apply_heavy(entry, heavy)).await?,
-            proposal => self.change_state(entry, |state| state.apply(at, proposal)),
-        };
+        if self.with_state(|state| self.shared.storage.is_flush_overdue(state)) {
+            Box::pin(self.wait_for_flush(at.index)).await?;
+        }
+        let is_light = !proposal.as_ref().is_some_and(is_heavy);
+        let outcome =
+            match is_light.then(|| self.change_state(&entry, |state| state.apply(at, proposal))) {
+                Some(Ok(outcome)) => outcome,
+                Some(Err(_)) | None => Box::pin(self.apply_blocking(&entry)).await?,
+            };
         if let Some(tag) = tag {
             self.shared.captures.record(tag, &outcome);
         }
         Ok(outcome)
     }
 
-    /// Applies an entry to a clone. Nothing else changes the state meanwhile: openraft applies and
-    /// installs in one task.
-    async fn apply_heavy(&self, entry: Entry, proposal: Proposal) -> io::Result<Outcome> {
-        let (tasks, at) = (&self.shared.context.tasks, position(entry.log_id));
-        let mut next = AbortOnPanicGuard::new(self.shared.state.read()).clone();
-        let apply = move || {
-            let cost = next.current().apply_cost(&proposal.command, COST_MAX);
-            (next.apply(at, Some(proposal)), cost, next)
-        };
-        let applied = tasks.spawn_blocking("apply", apply).await;
-        let (outcome, cost, next) = applied.map_err(io::Error::other)?;
-        let before = self.change_state(entry, |state| std::mem::replace(state, next));
-        drop(tasks.spawn_blocking("state-drop", move || drop(before)));
-        // A restart would repeat this work, so it brings the next snapshot closer.
-        let mut since = self.shared.since_snapshot();
-        since.entries = since.entries.saturating_add(cost);
-        Ok(outcome)
-    }
-
     /// Changes the state, and records that `entry` is applied.
-    fn change_state<T>(&self, entry: Entry, change: impl FnOnce(&mut State) -> T) -> T {
+    fn change_state<T>(
+        &self,
+        entry: &Entry,
+        change: impl FnOnce(&mut State) -> Result<T, ReadError>,
+    ) -> Result<T, ReadError> {
         let mut state = AbortOnPanicGuard::new(self.shared.state.write());
         let (context, before) = (&self.shared.context, state.current().estimated_bytes());
         lock(&self.shared.hashes).record(state.current());
-        let result = change(&mut state);
+        let result = change(&mut state)?;
+        if self.shared.storage.is_flush_due(state.current()) {
+            self.shared.flush_due.notify_one();
+        }
         if (before..state.current().estimated_bytes()).contains(&context.oversized_bytes()) {
             context.report_oversized_state(state.current().estimated_bytes());
         }
@@ -385,12 +389,12 @@ impl StateMachine {
         // that belong together.
         let mut last = self.last();
         drop(state);
-        self.shared.since_snapshot().count(&entry);
+        self.shared.since_snapshot().count(entry);
         last.log_id = Some(entry.log_id);
-        if let EntryPayload::Membership(membership) = entry.payload {
-            last.membership = StoredMembership::new(Some(entry.log_id), membership);
+        if let EntryPayload::Membership(membership) = &entry.payload {
+            last.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
         }
-        result
+        Ok(result)
     }
 
     fn publish(&self) {
@@ -399,8 +403,15 @@ impl StateMachine {
     }
 }
 
+fn decode_proposal(entry: &Entry) -> io::Result<Option<Proposal>> {
+    let EntryPayload::Normal(payload) = &entry.payload else { return Ok(None) };
+    command::decode_proposal(&payload.bytes)
+        .map(Some)
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+}
+
 impl RaftStateMachine<TypeConfig> for StateMachine {
-    type SnapshotData = SnapshotFile;
+    type SnapshotData = SnapshotFiles;
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
@@ -451,19 +462,24 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMeta,
-        snapshot: SnapshotFile,
+        snapshot: SnapshotFiles,
     ) -> Result<(), io::Error> {
         let started = Instant::now();
         let shared = self.shared.clone();
-        let captured = (shared.clone(), meta.clone());
-        let install = move || {
-            process::run_at_low_priority(|| captured.0.snapshots.install(&captured.1, &snapshot))
+        let installed = loop {
+            let (snapshot, storage) = (snapshot.clone(), shared.storage.clone());
+            let install = shared
+                .context
+                .tasks
+                .spawn_blocking("snapshot-install", move || snapshot.install(&storage));
+            match install.await.map_err(io::Error::other).flatten() {
+                Err(error) if can_retry(&error) => self.pause_before_retry().await?,
+                installed => break installed,
+            }
         };
-        let installed = shared.context.tasks.spawn_blocking("snapshot-install", install).await;
-        let installed = installed.map_err(io::Error::other).and_then(|result| result);
         shared.count_snapshot(SnapshotOp::Install, OkOrError::from_result(&installed), started);
         let state = installed.inspect_err(|error| shared.report_failure(error))?;
-        // For openraft, this is like a crash just after the file got its name.
+        // For openraft, this is like a crash just after the commit.
         let state =
             state.ok_or_else(|| io::Error::other("the node restarts to load a snapshot"))?;
         let now = shared.context.os.clock.monotonic();
@@ -488,17 +504,21 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        let current = self.shared.snapshots.current();
-        Ok(current.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
+        let Some(files) = self.shared.storage.snapshot() else { return Ok(None) };
+        Ok(Some(Snapshot { meta: snapshot_meta(&files)?, snapshot: files.into() }))
     }
 }
 
 impl SnapshotBuilder {
-    async fn build(&self) -> io::Result<SnapshotFile> {
+    async fn build(&self) -> io::Result<SnapshotFiles> {
         let started = Instant::now();
         let (shared, view) = (self.machine.shared.clone(), self.view.clone());
         let meta = self.meta.clone();
-        let build = move || process::run_at_low_priority(|| shared.write_snapshot(&view, &meta));
+        let build = move || {
+            // Applying may wait for this part, so it has the normal priority.
+            shared.flush(&view)?;
+            process::run_at_low_priority(|| shared.write_snapshot(&view, &meta))
+        };
         let tasks = &self.machine.shared.context.tasks;
         let built = tasks.spawn_blocking("snapshot-build", build).await;
         let built = built.map_err(io::Error::other).and_then(|result| result);
@@ -516,36 +536,20 @@ pub(crate) struct SnapshotBuilder {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
-    type SnapshotData = SnapshotFile;
+    type SnapshotData = SnapshotFiles;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        let stop = self.machine.shared.context.tasks.stop_token();
         let mut has_warned = false;
         let snapshot = loop {
             match self.build().await {
                 Ok(snapshot) => break snapshot,
                 // Without a snapshot the log only grows. So wait until there is space, until the
                 // system allows another thread, or until the state is confirmed.
-                Err(error)
-                    if disk::is_full(&error)
-                        || matches!(
-                            error.kind(),
-                            io::ErrorKind::FileTooLarge | io::ErrorKind::WouldBlock
-                        ) =>
-                {
+                Err(error) if can_retry(&error) => {
                     if !std::mem::replace(&mut has_warned, true) {
                         tracing::warn!(event = "snapshot_waits", %error, "a snapshot must wait");
                     }
-                    if tokio::time::timeout(NO_SPACE_RETRY_DELAY, stop.wait_until_requested())
-                        .await
-                        .is_ok()
-                    {
-                        // An earlier error would stop consensus before the node has finished its
-                        // requests. But the task must end, because it holds the whole state.
-                        let mut stopped = self.machine.shared.context.has_stopped.subscribe();
-                        drop(stopped.wait_for(|it| *it).await);
-                        return Err(error);
-                    }
+                    self.machine.pause_before_retry().await?;
                     // A snapshot of the old view would contain, and need space for, what was
                     // deleted since.
                     *self = self.machine.builder();
@@ -561,7 +565,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         tracing::info!(
             event = "snapshot_created",
             index = self.meta.last_log_id.map(|id| id.index),
-            size_bytes = snapshot.length(),
+            size_bytes = snapshot.files.checkpoint_file().1,
             "snapshot created"
         );
         Ok(Snapshot { meta: self.meta.clone(), snapshot })
@@ -605,7 +609,7 @@ mod tests {
         let headroom = 2 * 2048 * MIB;
         assert_eq!(
             entries_until_due(5_000_000, 2048 * MIB, 1024, headroom - 1),
-            100_000,
+            70_000,
             "too little space"
         );
     }

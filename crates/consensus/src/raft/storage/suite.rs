@@ -25,8 +25,9 @@ use super::state_machine::StateMachine;
 use crate::context::Context;
 use crate::context::tests::context;
 use crate::followers::ProgressTracker;
+use crate::raft::encode_snapshot_meta;
 use crate::raft::error::ReadLogError;
-use crate::raft::snapshot::files::SnapshotStore;
+use crate::raft::snapshot::files::recover_on;
 use crate::raft::types::{Entry, SnapshotMeta, TypeConfig, log_id};
 
 /// What a store needs while it is in use: the thread of its log, and its directory.
@@ -58,8 +59,14 @@ fn store_with(
     let opened = open(disk.clone(), clock, &dir.join("log"), &options, observer).unwrap();
     let (wal, thread) = spawn(opened, Limits::default()).unwrap();
     let followers = Arc::new(ProgressTracker::default());
-    let log = LogStorage { backoff: Arc::default(), wal, followers, context: context.clone() };
-    let (snapshots, restored) = SnapshotStore::open(disk, dir, u64::MAX).unwrap();
+    let log = LogStorage {
+        hides_commit_hint: false,
+        backoff: Arc::default(),
+        wal,
+        followers,
+        context: context.clone(),
+    };
+    let (snapshots, restored) = recover_on(disk, dir).unwrap();
     let machine = StateMachine::new(snapshots, restored, context);
     (thread, log, machine.tolerating_gaps())
 }
@@ -169,9 +176,16 @@ async fn uncommitted_entries_below_an_installed_snapshot_are_never_read() {
     // The next leader has other entries at indexes 3 to 5, and a snapshot that covers them.
     let meta = SnapshotMeta { last_log_id: Some(log_id(2, 9)), ..SnapshotMeta::default() };
     let mut state = State::new();
-    state.apply(Position { term: Term::new(2), index: Index::new(9) }, None);
-    let (others, _) = SnapshotStore::open(disk.clone(), Path::new("/other"), u64::MAX).unwrap();
-    let snapshot = others.build(&state.view(), &meta).unwrap();
+    state.apply(Position { term: Term::new(2), index: Index::new(9) }, None).unwrap();
+    let (other, _) = recover_on(disk.clone(), Path::new("/other")).unwrap();
+    let sent = other.checkpoint(&state.view(), encode_snapshot_meta(&meta)).unwrap();
+    let mut incoming = bitacora_storage::IncomingSnapshot::new(
+        machine.storage().clone(),
+        sent.stream_bytes(),
+        true,
+    );
+    let snapshot =
+        Arc::new(incoming.append(&sent.read_stream(0, u64::MAX).unwrap()).unwrap().unwrap()).into();
     machine.install_snapshot(&meta, snapshot).await.unwrap();
     // openraft purges the log only after this, so a reader may come before.
     let is_safe = |log: &LogStorage, machine: &StateMachine| {

@@ -1,0 +1,67 @@
+//! Decides how much history and cache this node keeps, and runs the maintenance of its tables.
+
+use std::io;
+
+use bitacora_state::StateView;
+use bitacora_storage::{Retention, Storage};
+use bitacora_tasks::OnError;
+
+use super::{DiskSpaceMonitor, POLL_INTERVAL};
+use crate::followers::SpaceLevel;
+
+/// By default, the history takes this part of the volume, but at most these bytes. Garbage may
+/// double that, and three nodes may share a laptop.
+const VOLUME_DIVISOR: u64 = 5;
+const HISTORY_DEFAULT_MAX_BYTES: u64 = 4 << 30;
+/// Pruning begins this many tables before writes are refused, because it needs a checkpoint first.
+const PRUNE_MARGIN_TABLES: u64 = 8;
+
+impl DiskSpaceMonitor {
+    pub(super) fn spawn_maintenance(&self) {
+        let (this, tasks) = (self.clone(), &self.raft.context().tasks);
+        let (stop, mut value_reads) = (tasks.stop_token(), 0);
+        tasks.spawn("storage-maintenance", OnError::StopNode, async move {
+            while !stop.is_requested() {
+                let monitor = this.clone();
+                let step =
+                    this.raft.write_storage("storage-maintenance", move |it| monitor.maintain(it));
+                let has_more = step.await? == Some(true);
+                this.update_metrics(&mut value_reads);
+                if !has_more {
+                    stop.sleep(POLL_INTERVAL).await;
+                }
+            }
+            Ok::<(), io::Error>(())
+        });
+    }
+
+    /// Blocks.
+    fn maintain(&self, storage: &Storage) -> io::Result<bool> {
+        let (config, space) = (&self.raft.context().log, self.local_space());
+        let used =
+            self.raft.with_state(|state: &StateView| state.estimated_bytes() + state.dedup_bytes());
+        storage.set_cache_bytes(
+            config.index_and_cache_bytes.saturating_sub(used).max(config.table_bytes),
+        );
+        storage.maintain(&Retention {
+            max_bytes: match config.history_max_bytes {
+                0 => (self.space.volume_bytes() / VOLUME_DIVISOR).min(HISTORY_DEFAULT_MAX_BYTES),
+                bytes => bytes,
+            },
+            expired_unix_ms: self.raft.expired_unix_ms(),
+            low_free_bytes: space.enough.saturating_add(PRUNE_MARGIN_TABLES * config.table_bytes),
+            full_free_bytes: if space.level == SpaceLevel::Enough { 0 } else { space.enough },
+        })
+    }
+
+    fn update_metrics(&self, value_reads: &mut u64) {
+        let (usage, metrics) = (self.raft.storage().usage(), &self.raft.context().metrics.state);
+        metrics.history_size.set(usage.history_bytes);
+        metrics.history_full.set_bool(usage.is_history_full);
+        metrics.damaged_tables.set(usage.damaged_tables);
+        metrics.cache_size.set(usage.cache_bytes);
+        metrics
+            .cache_misses
+            .add(usage.value_reads - std::mem::replace(value_reads, usage.value_reads));
+    }
+}

@@ -1,0 +1,184 @@
+//! The parts of applying that wait for the disk, on other threads: flushes, and entries that are
+//! heavy or need a value that is not cached.
+
+use std::io;
+use std::time::Duration;
+
+use bitacora_os::panic::AbortOnPanicGuard;
+use bitacora_os::{disk, lock};
+use bitacora_state::command::Outcome;
+use bitacora_state::{ReadError, StateView};
+use bitacora_tasks::OnError;
+use bitacora_types::{Index, whole_ms};
+use tokio::time::{Instant, timeout};
+
+use super::{Shared, StateMachine, decode_proposal};
+use crate::raft::types::{Entry, position};
+
+/// No entry changes more keys.
+const COST_MAX: u64 = 1 << 20;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// A history table spans at most this part of `history_max_age`, because it is pruned as a whole.
+const TABLES_PER_MAX_AGE: u32 = 30;
+
+/// Why this node does not apply the entry at this index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum BlockedApply {
+    #[error("entry {0} needs a value that is damaged on this node's disk")]
+    Damaged(Index),
+    #[error("entry {0} waits until earlier values can be written to the disk")]
+    Flush(Index),
+}
+
+/// Whether a write may succeed when there is space, when the system allows another thread, or when
+/// the state is confirmed. Any other error is final.
+pub(crate) fn can_retry(error: &io::Error) -> bool {
+    disk::is_full(error)
+        || matches!(error.kind(), io::ErrorKind::FileTooLarge | io::ErrorKind::WouldBlock)
+}
+
+impl Shared {
+    /// Blocks.
+    pub(super) fn flush(&self, view: &StateView) -> io::Result<()> {
+        self.storage.flush(view).map_err(|error| {
+            let Some(corruption) = error.get_ref().and_then(|it| it.downcast_ref()) else {
+                return error;
+            };
+            self.context.divergence.fence_for_corruption(corruption);
+            io::Error::new(io::ErrorKind::WouldBlock, error)
+        })
+    }
+}
+
+impl StateMachine {
+    pub(crate) fn blocked(&self) -> Option<BlockedApply> {
+        *lock(&self.shared.blocked)
+    }
+
+    /// Lets the state read from the current tables.
+    pub(crate) fn attach_tables(&self) {
+        self.shared.storage.attach(&mut AbortOnPanicGuard::new(self.shared.state.write()));
+    }
+
+    /// Starts the task that flushes before applying has to wait.
+    pub(crate) fn spawn_flusher(&self) {
+        let (this, tasks) = (self.clone(), &self.shared.context.tasks);
+        let stop = tasks.stop_token();
+        tasks.spawn("flush", OnError::StopNode, async move {
+            while !stop.is_requested() {
+                match this.flush_if(|state| this.is_flush_due(state)).await {
+                    Err(error) if can_retry(&error) => {
+                        stop.sleep(RETRY_DELAY).await;
+                    }
+                    flushed => flushed?,
+                }
+                // Both branches are cancel-safe.
+                tokio::select! {
+                    () = this.shared.flush_due.notified() => {}
+                    _ = stop.sleep(RETRY_DELAY) => {}
+                }
+            }
+            Ok::<(), io::Error>(())
+        });
+    }
+
+    fn is_flush_due(&self, state: &StateView) -> bool {
+        let span_max =
+            (self.shared.context.log.history_max_age / TABLES_PER_MAX_AGE).max(RETRY_DELAY);
+        let due_unix_ms =
+            state.unflushed_unix_ms().map(|oldest| oldest.saturating_add(whole_ms(span_max)));
+        self.shared.storage.is_flush_due(state)
+            || due_unix_ms.is_some_and(|due| due <= self.shared.context.os.clock.wall_unix_ms())
+    }
+
+    /// Checks the condition after the flush that is running.
+    async fn flush_if(&self, is_due: impl Fn(&StateView) -> bool) -> io::Result<()> {
+        let _flushing = self.shared.flushing.lock().await;
+        self.attach_tables();
+        if !self.with_state(is_due) {
+            return Ok(());
+        }
+        let (shared, view, started) = (self.shared.clone(), self.view(), Instant::now());
+        let flush = self.shared.context.tasks.spawn_blocking("flush", move || shared.flush(&view));
+        let flushed = flush.await.map_err(io::Error::other).flatten();
+        match &flushed {
+            Ok(()) => self.shared.context.metrics.state.flush_duration.observe(started.elapsed()),
+            Err(error) if can_retry(error) => {}
+            Err(error) => self.shared.report_failure(error),
+        }
+        self.attach_tables();
+        flushed
+    }
+
+    /// Bounds the memory of unflushed values, before the entry `next`.
+    pub(super) async fn wait_for_flush(&self, next: Index) -> io::Result<()> {
+        loop {
+            match self.flush_if(|state| self.shared.storage.is_flush_overdue(state)).await {
+                Err(error) if can_retry(&error) => {
+                    self.block(BlockedApply::Flush(next), error).await?;
+                }
+                flushed => return flushed.map(|()| self.unblock()),
+            }
+        }
+    }
+
+    /// Applies an entry to a clone, until all its reads succeed. No other entry changes the state
+    /// meanwhile: openraft applies and installs in one task.
+    pub(super) async fn apply_blocking(&self, entry: &Entry) -> io::Result<Outcome> {
+        let (tasks, at) = (&self.shared.context.tasks, position(entry.log_id));
+        loop {
+            self.attach_tables();
+            let (mut next, proposal) =
+                (AbortOnPanicGuard::new(self.shared.state.read()).clone(), decode_proposal(entry)?);
+            let apply = move || {
+                let cost = proposal
+                    .as_ref()
+                    .map_or(0, |it| next.current().apply_cost(&it.command, COST_MAX));
+                Ok::<_, ReadError>((next.apply_blocking(at, proposal)?, cost, next))
+            };
+            let applied = tasks.spawn_blocking("apply", apply).await.map_err(io::Error::other)?;
+            let replaced = applied.and_then(|(outcome, cost, next)| {
+                self.change_state(entry, |state| {
+                    Ok((outcome, cost, std::mem::replace(state, next)))
+                })
+            });
+            match replaced {
+                Ok((outcome, cost, before)) => {
+                    drop(tasks.spawn_blocking("state-drop", move || drop(before)));
+                    // A restart would repeat this work, so it brings the next snapshot closer.
+                    self.shared.since_snapshot().entries += cost;
+                    self.unblock();
+                    return Ok(outcome);
+                }
+                Err(error) => {
+                    self.block(BlockedApply::Damaged(at.index), io::Error::other(error)).await?;
+                }
+            }
+        }
+    }
+
+    async fn block(&self, why: BlockedApply, error: io::Error) -> io::Result<()> {
+        self.publish();
+        if self.is_replaying {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        if lock(&self.shared.blocked).replace(why).is_none() {
+            tracing::error!(event = "apply_blocked", %error, "{why}; run bitacora doctor");
+        }
+        self.pause_before_retry().await
+    }
+
+    fn unblock(&self) {
+        if lock(&self.shared.blocked).take().is_some() {
+            tracing::info!(event = "apply_resumed", "the node applies entries again");
+        }
+    }
+
+    /// Fails when consensus has stopped. An earlier error would stop it before the node has finished
+    /// its requests. But the task must end, because it holds the whole state.
+    pub(super) async fn pause_before_retry(&self) -> io::Result<()> {
+        let mut stopped = self.shared.context.has_stopped.subscribe();
+        let has_stopped = timeout(RETRY_DELAY, stopped.wait_for(|it| *it)).await.is_ok();
+        if has_stopped { Err(io::Error::other("the node has stopped")) } else { Ok(()) }
+    }
+}

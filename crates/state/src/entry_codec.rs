@@ -1,0 +1,122 @@
+//! The bytes of an index entry, in snapshots and in changes (`docs/internals/formats.md`).
+
+use bitacora_types::{
+    Content, Index, IndexEntry, Key, KeyMetadata, LeaseId, VALUE_MAX_BYTES, Value, ValueRef,
+};
+use bytes::{Buf, BufMut};
+
+use crate::changes::KeyChange;
+use crate::kv::with_digest;
+use crate::values::INLINE_VALUE_MAX_BYTES;
+
+pub(crate) const HEADER_BYTES: usize = 4 + 4 * 8 + 1;
+/// The id and the hash of a large value.
+pub(crate) const REFERENCE_BYTES: usize = 16;
+
+/// What precedes the value, or the reference to it.
+pub(crate) struct EntryHeader {
+    value_len: u32,
+    pub(crate) metadata: KeyMetadata,
+    pub(crate) content_type_len: u8,
+}
+
+impl EntryHeader {
+    /// `None` if it is truncated or not valid.
+    pub(crate) fn decode(input: &mut &[u8]) -> Option<Self> {
+        let mut bytes = input.split_off(..HEADER_BYTES)?;
+        let value_len = bytes.get_u32_le();
+        let metadata = KeyMetadata {
+            create_index: Index::new(bytes.get_u64_le()),
+            modify_index: Index::new(bytes.get_u64_le()),
+            version: bytes.get_u64_le(),
+            lease: LeaseId::new(bytes.get_u64_le()),
+        };
+        let is_valid = metadata.version > 0
+            && metadata.create_index <= metadata.modify_index
+            && value_len as usize <= VALUE_MAX_BYTES;
+        is_valid.then(|| Self { value_len, metadata, content_type_len: bytes.get_u8() })
+    }
+
+    const fn is_large(&self) -> bool {
+        self.value_len as usize > INLINE_VALUE_MAX_BYTES
+    }
+
+    /// The length of the value and its content type.
+    pub(crate) const fn stored_len(&self) -> usize {
+        self.value_len as usize + self.content_type_len as usize
+    }
+
+    /// The length of what [`put_content`] writes.
+    pub(crate) const fn content_len(&self) -> usize {
+        if self.is_large() { REFERENCE_BYTES } else { self.stored_len() }
+    }
+
+    /// Decodes what [`put_content`] has written.
+    pub(crate) fn with_content(&self, mut content: &[u8]) -> Option<IndexEntry> {
+        let Self { value_len, metadata, content_type_len } = *self;
+        if !self.is_large() {
+            let value = Value::from_stored_bytes(content, content_type_len.into()).ok()?;
+            return Some(IndexEntry::inline(value, metadata));
+        }
+        let (id, hash) = (content.try_get_u64_le().ok()?, content.try_get_u64_le().ok()?);
+        Some(IndexEntry::referring_to(ValueRef { id, hash, value_len, content_type_len }, metadata))
+    }
+}
+
+// The limits of keys, values and content types are below the maximum of their length fields.
+
+pub(crate) fn put_key_len(out: &mut impl BufMut, key: &Key) {
+    out.put_u16_le(u16::try_from(key.as_bytes().len()).unwrap_or(u16::MAX));
+}
+
+pub(crate) fn put_header(out: &mut impl BufMut, entry: &IndexEntry) {
+    let KeyMetadata { create_index, modify_index, version, lease } = entry.metadata();
+    let numbers = [create_index.get(), modify_index.get(), version, lease.map_or(0, LeaseId::get)];
+    out.put_u32_le(u32::try_from(entry.value_len()).unwrap_or(u32::MAX));
+    out.put_slice(numbers.map(u64::to_le_bytes).as_flattened());
+    out.put_u8(u8::try_from(entry.stored_len() - entry.value_len()).unwrap_or(u8::MAX));
+}
+
+pub(crate) fn put_content(out: &mut impl BufMut, entry: &IndexEntry) {
+    match entry.content() {
+        Content::Inline(entry) => out.put_slice(entry.value().stored_bytes()),
+        Content::Reference(it) => {
+            out.put_slice([it.id, it.hash].map(u64::to_le_bytes).as_flattened());
+        }
+    }
+}
+
+impl KeyChange {
+    /// Appends the record of a history table.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let numbers = [self.index.get(), self.wall_unix_ms, self.before_ttl_ms];
+        out.put_slice(numbers.map(u64::to_le_bytes).as_flattened());
+        put_key_len(out, &self.key);
+        out.put_slice(self.key.as_bytes());
+        out.put_u8(u8::from(self.before.is_some()) | u8::from(self.after.is_some()) << 1);
+        for entry in self.entries() {
+            put_header(out, entry);
+            put_content(out, entry);
+        }
+    }
+
+    /// `None` if the record is not valid.
+    pub fn decode(mut input: &[u8]) -> Option<Self> {
+        let mut number = || input.try_get_u64_le().ok();
+        let (index, wall_unix_ms, before_ttl_ms) = (Index::new(number()?), number()?, number()?);
+        let key_len = input.try_get_u16_le().ok()?;
+        let key = Key::new(input.split_off(..usize::from(key_len))?).ok()?;
+        let parts = input.try_get_u8().ok()?;
+        let mut entry = || {
+            let header = EntryHeader::decode(&mut input)?;
+            Some(with_digest(&key, header.with_content(input.split_off(..header.content_len())?)?))
+        };
+        let (before, after) = match parts {
+            1 => (Some(entry()?), None),
+            2 => (None, Some(entry()?)),
+            3 => (Some(entry()?), Some(entry()?)),
+            _ => return None,
+        };
+        input.is_empty().then_some(Self { index, wall_unix_ms, key, before, before_ttl_ms, after })
+    }
+}

@@ -1,0 +1,81 @@
+//! What the state needs of the files that have its large values and its history. `storage`
+//! implements this (`docs/adr/0039-values-and-history-on-disk.md`).
+
+use std::fmt;
+use std::ops::Range;
+
+use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, ValueRef};
+
+use crate::changes::{KeyChange, Sequence};
+
+/// Why a value or a change cannot be read. It depends on the node, so it is never an outcome.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    /// Repeat the read with [`crate::StateView::blocking`].
+    #[error("the data is on disk, and this thread must not block")]
+    NotCached,
+    /// The history was pruned or compacted.
+    #[error("the changes before index {complete_from} are no longer kept")]
+    Compacted { complete_from: Index },
+    /// The reader has outlived the history.
+    #[error("the old data that this read needs was removed meanwhile, to free disk space")]
+    Removed,
+    /// The value of this key, or else the history, is unreadable or has a wrong checksum.
+    #[error("{} is damaged on this node's disk", describe(.0.as_ref()))]
+    Damaged(Option<Key>),
+}
+
+fn describe(key: Option<&Key>) -> String {
+    let value = |key: &Key| format!("the value of {:?}", key.to_string_lossy());
+    key.map_or_else(|| "a part of the history".to_owned(), value)
+}
+
+/// Where the large values and the changes of a state end. It is the same on all nodes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Frontier {
+    /// The sequence number of the next change.
+    pub sequence: Sequence,
+    /// The id of the next large value.
+    pub value_id: u64,
+    /// The index after the last change.
+    pub index: Index,
+}
+
+/// The changes of one history table: all those of some consecutive entries.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HistorySpan {
+    pub sequences: Range<Sequence>,
+    pub indexes: Range<Index>,
+    /// The wall clock of the first change, in milliseconds since 1970.
+    pub first_unix_ms: u64,
+    /// The wall clock of the last change.
+    pub last_unix_ms: u64,
+}
+
+/// Records that are read from disk while the iterator runs.
+pub type Records<'a, T> = Box<dyn Iterator<Item = Result<T, ReadError>> + 'a>;
+
+/// An immutable set of tables.
+pub trait Tables: fmt::Debug + Send + Sync {
+    /// Where they end.
+    fn frontier(&self) -> Frontier;
+
+    /// The history tables, in order and without gaps. The last one ends at the frontier.
+    fn history(&self) -> &[HistorySpan];
+
+    /// Whether a table with one of these value ids is known to be damaged.
+    fn is_damaged(&self, value_ids: Range<u64>) -> bool;
+
+    /// A value, if it is in memory. It is not verified.
+    fn cached_value(&self, id: u64) -> Option<KeyEntry>;
+
+    /// Reads a value, and verifies its hash. Blocks.
+    fn read_value(&self, value: ValueRef, metadata: KeyMetadata) -> Result<KeyEntry, ReadError>;
+
+    /// The changes from this one to the end of its table. Blocks.
+    fn changes(&self, from: Sequence) -> Records<'_, KeyChange>;
+
+    /// The keys from `first_key` on in the table that has the change `from`, in order. Each has
+    /// those of its changes that are not before `from`, which may be none. Blocks.
+    fn changed_keys(&self, from: Sequence, first_key: &[u8]) -> Records<'_, (Key, Vec<Sequence>)>;
+}

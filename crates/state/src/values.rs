@@ -1,0 +1,208 @@
+//! Large values: the index has only references to them. They are in memory until they are flushed,
+//! and then in tables.
+
+use std::io;
+use std::sync::Arc;
+
+use bitacora_types::{Content, IndexEntry, Key, KeyEntry, KeyMetadata, Value, ValueRef};
+use imbl::Vector;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::changes::KeyChange;
+use crate::tables::{ReadError, Tables};
+
+/// A longer value, without its content type, is not in the index. This is a part of the format.
+pub const INLINE_VALUE_MAX_BYTES: usize = 256;
+/// Memory of a large value, besides its bytes.
+const VALUE_OVERHEAD_BYTES: u64 = 192;
+
+/// A value that is not in the index, with the hash that it had when it was written.
+#[derive(Debug, Clone)]
+pub struct LargeValue {
+    pub hash: u64,
+    pub entry: KeyEntry,
+}
+
+impl LargeValue {
+    /// Whether the value has its hash.
+    pub fn is_intact(&self) -> bool {
+        xxh3_64(self.entry.value().stored_bytes()) == self.hash
+    }
+
+    /// Estimated memory usage.
+    pub fn estimated_bytes(&self) -> u64 {
+        VALUE_OVERHEAD_BYTES + self.entry.value().stored_bytes().len() as u64
+    }
+}
+
+/// `None` for a value that stays in the index.
+fn reference(id: u64, value: &Value) -> Option<ValueRef> {
+    let (length, stored) = (value.as_bytes().len(), value.stored_bytes());
+    // The limits of values and content types are below the maximum of these fields.
+    (length > INLINE_VALUE_MAX_BYTES).then(|| ValueRef {
+        id,
+        hash: xxh3_64(stored),
+        value_len: u32::try_from(length).unwrap_or(u32::MAX),
+        content_type_len: u8::try_from(stored.len() - length).unwrap_or(u8::MAX),
+    })
+}
+
+/// Stores the large values of a state that is imported. Their ids count from 0.
+pub trait ValueSink {
+    /// Stores a value, and returns its id. Blocks.
+    fn store(&mut self, value: &Value) -> io::Result<u64>;
+
+    /// The index entry for a value. Stores the value if it is large.
+    fn index_entry(&mut self, value: Value, metadata: KeyMetadata) -> io::Result<IndexEntry> {
+        Ok(match reference(0, &value) {
+            Some(it) => {
+                IndexEntry::referring_to(ValueRef { id: self.store(&value)?, ..it }, metadata)
+            }
+            None => IndexEntry::inline(value, metadata),
+        })
+    }
+}
+
+/// For a file that is only verified.
+#[derive(Default)]
+pub struct DiscardValues(u64);
+
+impl ValueSink for DiscardValues {
+    fn store(&mut self, _: &Value) -> io::Result<u64> {
+        self.0 += 1;
+        Ok(self.0 - 1)
+    }
+}
+
+/// The large values of a view. It keeps their tables on disk.
+#[derive(Debug, Clone, Default)]
+pub struct Values {
+    pub(crate) tables: Option<Arc<dyn Tables>>,
+    pub(crate) may_block: bool,
+    /// Of the first unflushed value.
+    pub(crate) first_id: u64,
+    unflushed: Vector<LargeValue>,
+    pub(crate) unflushed_bytes: u64,
+}
+
+impl Values {
+    /// The entry with its value, which is verified. The entry may be from an older view, as long as
+    /// the history has it.
+    pub fn load(&self, key: &Key, entry: &IndexEntry) -> Result<KeyEntry, ReadError> {
+        let value = match entry.content() {
+            Content::Inline(entry) => return Ok(entry.clone()),
+            Content::Reference(value) => value,
+        };
+        let (metadata, damaged) = (entry.metadata(), || ReadError::Damaged(Some(key.clone())));
+        let verified = |entry| {
+            let found = LargeValue { hash: value.hash, entry };
+            (found.is_intact() && found.entry.metadata() == metadata).then_some(found.entry)
+        };
+        if let Some(found) = self.unflushed(value.id) {
+            return verified(found.entry.clone()).ok_or_else(damaged);
+        }
+        let cached = self.tables.as_ref().and_then(|tables| tables.cached_value(value.id));
+        if let Some(entry) = cached.and_then(verified) {
+            return Ok(entry);
+        }
+        self.disk()?.read_value(value, metadata).map_err(|error| match error {
+            ReadError::Damaged(_) => damaged(),
+            error => error,
+        })
+    }
+
+    /// The value with this id, if it is not in a table yet.
+    pub fn unflushed(&self, id: u64) -> Option<&LargeValue> {
+        self.unflushed.get(usize::try_from(id.checked_sub(self.first_id)?).ok()?)
+    }
+
+    /// The same values. They read from disk only if `may_block`.
+    #[must_use]
+    pub fn with_blocking(self, may_block: bool) -> Self {
+        Self { may_block, ..self }
+    }
+
+    /// The tables, for a read that blocks.
+    pub(crate) fn disk(&self) -> Result<&dyn Tables, ReadError> {
+        let tables = self.tables.as_deref().ok_or(ReadError::Removed)?;
+        if self.may_block { Ok(tables) } else { Err(ReadError::NotCached) }
+    }
+
+    pub(crate) fn next_id(&self) -> u64 {
+        self.first_id.saturating_add(self.unflushed.len() as u64)
+    }
+
+    /// The index entry for a new value.
+    pub(crate) fn insert(&mut self, value: Value, metadata: KeyMetadata) -> IndexEntry {
+        let Some(reference) = reference(self.next_id(), &value) else {
+            return IndexEntry::inline(value, metadata);
+        };
+        let value = LargeValue { hash: reference.hash, entry: KeyEntry::new(value, metadata) };
+        self.unflushed_bytes += value.estimated_bytes();
+        self.unflushed.push_back(value);
+        IndexEntry::referring_to(reference, metadata)
+    }
+
+    /// Frees the values that `tables` have.
+    pub(crate) fn attach(&mut self, tables: Arc<dyn Tables>) {
+        let end = tables.frontier().value_id;
+        while self.first_id < end
+            && let Some(value) = self.unflushed.pop_front()
+        {
+            self.first_id += 1;
+            self.unflushed_bytes -= value.estimated_bytes();
+        }
+        self.tables = Some(tables);
+    }
+}
+
+/// Something with index entries, whose values can be loaded.
+pub trait Load {
+    /// The same with values.
+    type Loaded;
+
+    /// Sum of the lengths of the key and the values.
+    fn content_bytes(&self) -> usize;
+
+    /// See [`Values::load`].
+    fn load(&self, values: &Values) -> Result<Self::Loaded, ReadError>;
+}
+
+impl Load for (Key, IndexEntry) {
+    type Loaded = (Key, KeyEntry);
+
+    fn content_bytes(&self) -> usize {
+        self.0.as_bytes().len() + self.1.stored_len()
+    }
+
+    fn load(&self, values: &Values) -> Result<Self::Loaded, ReadError> {
+        Ok((self.0.clone(), values.load(&self.0, &self.1)?))
+    }
+}
+
+impl Load for KeyChange {
+    type Loaded = KeyChange<KeyEntry>;
+
+    fn content_bytes(&self) -> usize {
+        self.key.as_bytes().len() + self.entries().map(IndexEntry::stored_len).sum::<usize>()
+    }
+
+    fn load(&self, values: &Values) -> Result<Self::Loaded, ReadError> {
+        let Self { index, wall_unix_ms, before_ttl_ms, ref key, .. } = *self;
+        let load = |entry: Option<_>| entry.map(|entry| values.load(key, entry)).transpose();
+        let (before, after) = (load(self.before.as_ref())?, load(self.after.as_ref())?);
+        Ok(KeyChange { index, wall_unix_ms, key: key.clone(), before, before_ttl_ms, after })
+    }
+}
+
+impl<T: Load> Load for Vec<T> {
+    type Loaded = Vec<T::Loaded>;
+
+    fn content_bytes(&self) -> usize {
+        self.iter().map(T::content_bytes).sum()
+    }
+
+    fn load(&self, values: &Values) -> Result<Self::Loaded, ReadError> {
+        self.iter().map(|item| item.load(values)).collect()
+    }
+}

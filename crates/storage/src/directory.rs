@@ -1,0 +1,265 @@
+//! The files of the directory: their names, how they are written, and when they are removed.
+//!
+//! A file is opened for each read, so the number of files is not limited by descriptors.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use bitacora_os::disk::{self, Disk, DiskFile, OpenMode};
+use bitacora_os::lock;
+use bytes::Bytes;
+
+use crate::cache::Cache;
+use crate::manifest::{FileMeta, MANIFEST_MAX_BYTES, Manifest, invalid};
+
+const MANIFEST: &str = "manifest";
+const NEXT_MANIFEST: &str = "manifest.tmp";
+const BUFFER_BYTES: usize = 256 << 10;
+/// One large sync at the end of a file would stall the syncs of the log.
+const SYNC_BYTES: u64 = 8 << 20;
+
+/// What a file has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FileKind {
+    Values,
+    History,
+    Checkpoint,
+}
+
+impl FileKind {
+    /// How its name ends.
+    pub const fn suffix(self) -> &'static str {
+        match self {
+            Self::Values => ".values",
+            Self::History => ".history",
+            Self::Checkpoint => ".checkpoint",
+        }
+    }
+}
+
+fn parse_number(name: &str) -> Option<u64> {
+    let kinds = [FileKind::Values, FileKind::History, FileKind::Checkpoint];
+    kinds.iter().find_map(|kind| name.strip_suffix(kind.suffix()))?.parse().ok()
+}
+
+/// A reference to this keeps the file on disk, unless the disk is full.
+pub(crate) struct File {
+    pub(crate) kind: FileKind,
+    pub(crate) number: u64,
+    pub(crate) path: PathBuf,
+    /// Since when the durable manifest no longer names it, and its length.
+    pub(crate) retired: OnceLock<(Duration, u64)>,
+    is_removed: AtomicBool,
+}
+
+impl File {
+    pub(crate) fn is_removed(&self) -> bool {
+        self.is_removed.load(Ordering::SeqCst)
+    }
+}
+
+pub(crate) struct Directory {
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) path: PathBuf,
+    pub(crate) cache: Cache,
+    /// How many values were read from tables.
+    pub(crate) value_reads: AtomicU64,
+    files: Mutex<Vec<Arc<File>>>,
+    next_number: AtomicU64,
+    is_writable: AtomicBool,
+}
+
+impl Directory {
+    /// It is read-only until [`Self::recover`].
+    pub(crate) fn new(disk: Arc<dyn Disk>, path: PathBuf, cache: Cache) -> Self {
+        let (files, next_number, is_writable, value_reads) = Default::default();
+        Self { disk, path, cache, value_reads, files, next_number, is_writable }
+    }
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        match self.disk.list(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            names => names,
+        }
+    }
+
+    pub(crate) fn read_manifest(&self) -> io::Result<Manifest> {
+        let file = match self.disk.open(&self.path.join(MANIFEST), OpenMode::Read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                let is_new = self.names()?.iter().all(|name| parse_number(name).is_none());
+                return is_new
+                    .then(Manifest::default)
+                    .ok_or_else(|| invalid("the manifest is missing"));
+            }
+            file => file?,
+        };
+        let length = usize::try_from(file.len()?).map_err(invalid)?.min(MANIFEST_MAX_BYTES);
+        Manifest::from_bytes(&disk::read_exact_at(&*file, 0, length)?)
+    }
+
+    /// Commits. After an error, either nothing has changed, or the directory is closed.
+    pub(crate) fn write_manifest(&self, bytes: &Bytes) -> io::Result<()> {
+        self.check_writable()?;
+        let (next, chunks) = (self.path.join(NEXT_MANIFEST), std::iter::once(Ok(bytes.clone())));
+        disk::write_temp_file(&*self.disk, &next, bytes.len() as u64, chunks)?;
+        // The names of new files must be durable before the manifest that has them.
+        self.sync()?;
+        match self.disk.rename(&next, &self.path.join(MANIFEST)) {
+            Err(error) if disk::is_full(&error) => Err(error),
+            renamed => renamed.inspect_err(|_| self.close()).and_then(|()| self.sync()),
+        }
+    }
+
+    /// A failure is final, also for lack of space: it is unknown which names are durable.
+    fn sync(&self) -> io::Result<()> {
+        self.disk.sync_dir(&self.path).inspect_err(|_| self.close()).map_err(io::Error::other)
+    }
+
+    /// Makes the manifest durable, removes the files that it does not name, and allows writes.
+    pub(crate) fn recover(&self) -> io::Result<()> {
+        self.disk.create_dir_all(&self.path)?;
+        // The last process may have ended between its rename and its sync.
+        self.sync()?;
+        self.disk.sync_dir(self.path.parent().unwrap_or(&self.path))?;
+        let named: BTreeSet<_> = lock(&self.files).iter().map(|file| file.path.clone()).collect();
+        let names = self.names()?;
+        for name in &names {
+            let (path, number) = (self.path.join(name), parse_number(name));
+            if name == NEXT_MANIFEST || (number.is_some() && !named.contains(&path)) {
+                self.disk.remove(&path)?;
+            }
+        }
+        self.is_writable.store(true, Ordering::SeqCst);
+        if names.iter().any(|name| name == MANIFEST) {
+            // Their numbers are used again.
+            return self.sync();
+        }
+        self.write_manifest(&Manifest::default().to_bytes())
+    }
+
+    pub(crate) fn close(&self) {
+        self.is_writable.store(false, Ordering::SeqCst);
+    }
+
+    fn check_writable(&self) -> io::Result<()> {
+        let closed = || io::Error::new(io::ErrorKind::WouldBlock, "the storage is closed");
+        self.is_writable.load(Ordering::SeqCst).then_some(()).ok_or_else(closed)
+    }
+
+    pub(crate) fn register(&self, kind: FileKind, number: u64) -> Arc<File> {
+        let path = self.path.join(format!("{number:012}{}", kind.suffix()));
+        let file = Arc::new(File {
+            kind,
+            number,
+            path,
+            retired: OnceLock::new(),
+            is_removed: false.into(),
+        });
+        self.next_number.fetch_max(number.saturating_add(1), Ordering::Relaxed);
+        lock(&self.files).push(file.clone());
+        file
+    }
+
+    /// Creates a file if the disk has room for `expected_bytes`.
+    pub(crate) fn create(&self, kind: FileKind, expected_bytes: u64) -> io::Result<FileWriter> {
+        self.check_writable()?;
+        disk::check_free_space(&*self.disk, &self.path, expected_bytes)?;
+        let file = self.register(kind, self.next_number.fetch_add(1, Ordering::Relaxed));
+        let handle = self.disk.open(&file.path, OpenMode::CreateNew)?;
+        let meta = FileMeta { number: file.number, ..FileMeta::default() };
+        Ok(FileWriter { file, handle, meta, buffer: Vec::new() })
+    }
+
+    pub(crate) fn open(&self, file: &File) -> io::Result<Arc<dyn DiskFile>> {
+        self.disk.open(&file.path, OpenMode::Read)
+    }
+
+    pub(crate) fn read(&self, file: &File, offset: u64, length: u64) -> io::Result<Vec<u8>> {
+        let handle = self.open(file)?;
+        // A wrong length must not allocate much.
+        if length > SYNC_BYTES && length > handle.len()? {
+            return Err(invalid("it is truncated"));
+        }
+        disk::read_exact_at(&*handle, offset, length.try_into().map_err(invalid)?)
+    }
+
+    /// Compares a whole file with its checksum.
+    pub(crate) fn verify(&self, file: &File, expected: &FileMeta) -> io::Result<()> {
+        let (handle, mut buffer, mut crc) = (self.open(file)?, vec![0; BUFFER_BYTES], 0);
+        if handle.len()? != expected.bytes {
+            return Err(invalid("it has a wrong length"));
+        }
+        // This also drops clean pages, so that the bytes come from the device.
+        handle.start_writeback(0..expected.bytes);
+        for offset in (0..expected.bytes).step_by(BUFFER_BYTES) {
+            let length = handle.read_at(&mut buffer, offset)?;
+            crc = crc32c::crc32c_append(crc, buffer.get(..length).unwrap_or_default());
+        }
+        if crc == expected.crc { Ok(()) } else { Err(invalid("it has a wrong checksum")) }
+    }
+
+    /// Removes the files that nothing refers to, and those that were retired before this time.
+    pub(crate) fn sweep(&self, retired_before: Option<Duration>) -> io::Result<()> {
+        self.check_writable()?;
+        let is_unused = |file: &mut Arc<File>| {
+            Arc::strong_count(file) == 1
+                || file.retired.get().is_some_and(|(at, _)| Some(*at) < retired_before)
+        };
+        let unused: Vec<_> = lock(&self.files).extract_if(.., is_unused).collect();
+        unused.iter().try_for_each(|file| {
+            file.is_removed.store(true, Ordering::SeqCst);
+            self.cache.remove_index(file.number);
+            disk::remove_if_exists(&*self.disk, &file.path)
+        })
+    }
+
+    /// The length of the files that only readers keep.
+    pub(crate) fn retired_bytes(&self) -> u64 {
+        lock(&self.files).iter().filter_map(|file| file.retired.get()).map(|(_, bytes)| bytes).sum()
+    }
+}
+
+/// Writes a new file. If it is dropped, the next sweep removes the file.
+pub(crate) struct FileWriter {
+    file: Arc<File>,
+    handle: Arc<dyn DiskFile>,
+    /// Includes the buffer.
+    pub(crate) meta: FileMeta,
+    buffer: Vec<u8>,
+}
+
+impl FileWriter {
+    pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.meta.bytes += bytes.len() as u64;
+        self.meta.crc = crc32c::crc32c_append(self.meta.crc, bytes);
+        self.buffer.extend_from_slice(bytes);
+        if self.buffer.len() < BUFFER_BYTES {
+            return Ok(());
+        }
+        let range = self.write_buffer()?..self.meta.bytes;
+        if range.start / SYNC_BYTES != range.end / SYNC_BYTES {
+            return self.handle.sync_data();
+        }
+        self.handle.start_writeback(range);
+        Ok(())
+    }
+
+    /// Returns its offset.
+    fn write_buffer(&mut self) -> io::Result<u64> {
+        let offset = self.meta.bytes - self.buffer.len() as u64;
+        self.handle.write_all_at(&self.buffer, offset)?;
+        self.buffer.clear();
+        Ok(offset)
+    }
+
+    /// Makes the content durable. The next manifest makes the name durable.
+    pub(crate) fn finish(mut self) -> io::Result<(Arc<File>, FileMeta)> {
+        self.write_buffer()?;
+        self.handle.sync_data()?;
+        Ok((self.file, self.meta))
+    }
+}

@@ -1,0 +1,131 @@
+//! Writes new values and changes to tables: those of a running state, or of one that is imported.
+
+use std::io;
+use std::sync::Arc;
+
+use bitacora_os::{disk, lock};
+use bitacora_state::{Corruption, Frontier, StateView, ValueSink};
+use bitacora_types::Value;
+use bytes::Bytes;
+use roaring::RoaringTreemap;
+
+use crate::Storage;
+use crate::directory::FileKind;
+use crate::records::{add_value, write_history};
+use crate::table::{Table, TableWriter};
+
+impl Storage {
+    /// Whether a state has enough unflushed data for a table.
+    pub fn is_flush_due(&self, view: &StateView) -> bool {
+        view.unflushed_bytes() >= self.table_bytes
+    }
+
+    /// Whether no entry should be applied before a flush.
+    pub fn is_flush_overdue(&self, view: &StateView) -> bool {
+        view.unflushed_bytes() >= 2 * self.table_bytes
+    }
+
+    /// Writes what a view has and the tables lack. Only a checkpoint makes that durable. Blocks.
+    ///
+    /// # Errors
+    /// Those of the disk, or one that wraps a [`Corruption`].
+    pub fn flush(&self, view: &StateView) -> io::Result<()> {
+        let _flushing = lock(&self.flushing);
+        let cut = lock(&self.current).cut.clone();
+        self.with_sweep(|| cut.iter().chain([view]).try_for_each(|view| self.write_tables(view)))?;
+        let end = self.version().tables.end;
+        let _flushed = lock(&self.current).cut.take_if(|cut| cut.frontier() <= end);
+        Ok(())
+    }
+
+    fn write_tables(&self, view: &StateView) -> io::Result<()> {
+        let (start, end) = (self.version().tables.end, view.frontier());
+        if end <= start {
+            return Ok(());
+        }
+        disk::check_free_space(&*self.dir.disk, &self.dir.path, view.unflushed_bytes())?;
+        let mut values = Import::new(self, start.value_id, 2 * self.table_bytes);
+        for id in start.value_id..end.value_id {
+            let value = view.values().unflushed(id).filter(|value| value.is_intact());
+            values.store(
+                value.ok_or_else(|| io::Error::other(Corruption { key: None }))?.entry.value(),
+            )?;
+        }
+        let values = values.into_tables()?;
+        let changes: Vec<_> = view.unflushed_changes(start.sequence).collect();
+        let history = (!changes.is_empty())
+            .then(|| write_history(&self.dir, (start.sequence, start.index), &changes));
+        let (history, replaced) = history.transpose()?.unzip();
+        self.update_cache(view, start, &replaced.unwrap_or_default());
+        self.edit(|tables| {
+            tables.values.extend(values);
+            tables.history.extend(history);
+            tables.end = end;
+        });
+        Ok(())
+    }
+
+    /// Values that were just written are likely to be read, and replaced ones are not.
+    fn update_cache(&self, view: &StateView, start: Frontier, replaced: &RoaringTreemap) {
+        for id in replaced {
+            self.dir.cache.remove_value(id);
+        }
+        let new = (start.value_id..).map_while(|id| Some((id, view.values().unflushed(id)?)));
+        for (id, value) in new.filter(|(id, _)| !replaced.contains(*id)) {
+            self.dir.cache.insert_value(id, value.clone());
+        }
+    }
+
+    /// Starts to fill an empty directory.
+    pub fn import(&self) -> Import<'_> {
+        Import::new(self, 0, self.table_bytes)
+    }
+}
+
+/// Writes values with consecutive ids to tables.
+pub struct Import<'a> {
+    storage: &'a Storage,
+    table_bytes: u64,
+    next_id: u64,
+    open: Option<TableWriter>,
+    tables: Vec<Arc<Table>>,
+}
+
+impl<'a> Import<'a> {
+    fn new(storage: &'a Storage, next_id: u64, table_bytes: u64) -> Self {
+        Self { storage, table_bytes, next_id, open: None, tables: Vec::new() }
+    }
+
+    fn finish_table(&mut self) -> io::Result<()> {
+        let Some(table) = self.open.take() else { return Ok(()) };
+        let span = self.next_id - table.meta.records..self.next_id;
+        self.tables.push(table.finish(span)?);
+        Ok(())
+    }
+
+    fn into_tables(mut self) -> io::Result<Vec<Arc<Table>>> {
+        self.finish_table().map(|()| self.tables)
+    }
+
+    /// Commits the first state of a new cluster, whose large values this has stored. Blocks.
+    pub fn commit(self, view: &StateView, extra: Bytes) -> io::Result<()> {
+        let (storage, values) = (self.storage, self.into_tables()?);
+        storage.edit(|tables| (tables.values, tables.end) = (values, view.frontier()));
+        storage.checkpoint(view, extra).map(drop)
+    }
+}
+
+impl ValueSink for Import<'_> {
+    fn store(&mut self, value: &Value) -> io::Result<u64> {
+        let table = match &mut self.open {
+            Some(table) => table,
+            none => none.insert(TableWriter::create(&self.storage.dir, FileKind::Values, 0)?),
+        };
+        add_value(table, self.next_id, value)?;
+        self.next_id += 1;
+        if table.meta.raw_bytes >= self.table_bytes {
+            self.finish_table()?;
+        }
+        Ok(self.next_id - 1)
+    }
+}

@@ -1,0 +1,251 @@
+//! The files of the state: large values and the history in tables, and the index in a checkpoint.
+//! `docs/adr/0039-values-and-history-on-disk.md` has the design.
+//!
+//! This crate starts no task. Its caller flushes, writes checkpoints, and runs [`Storage::maintain`],
+//! [`Storage::scrub`] and repairs, each on a thread that may block. An error for which
+//! `disk::is_full` holds has changed nothing. Any other error of a write is final.
+//!
+//! # Invariants
+//! - Replacing the manifest is the only commit. Each file that it names is durable before.
+//! - A file is removed only after a manifest without it is durable.
+//! - A value is kept while the durable checkpoint, a later state or the history has its id.
+//! - No table has records from both sides of a checkpoint.
+//! - No read returns bytes that differ from those written.
+//! - Readers take no lock that is held during I/O.
+
+mod block;
+mod cache;
+mod directory;
+mod flush;
+#[cfg(any(test, feature = "test-util"))]
+pub mod fuzzing;
+mod maintenance;
+mod manifest;
+mod records;
+mod repair;
+mod snapshot;
+mod table;
+#[cfg(test)]
+mod tests;
+mod transfer;
+mod version;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+
+use bitacora_os::clock::Clock;
+use bitacora_os::{Os, lock};
+use bitacora_state::snapshot::{Form, encoded_len};
+use bitacora_state::{State, StateView};
+use bytes::Bytes;
+use roaring::RoaringTreemap;
+
+pub use self::directory::FileKind;
+pub use self::flush::Import;
+pub use self::maintenance::Retention;
+pub use self::repair::{RecordsRequest, RecordsResponse, Repair};
+pub use self::snapshot::{Progress, Snapshot};
+pub use self::transfer::IncomingSnapshot;
+
+use self::cache::Cache;
+use self::directory::Directory;
+use self::maintenance::Collector;
+use self::snapshot::Checkpoint;
+use self::version::{TableSet, Version};
+
+/// The directory of these files in a data directory.
+pub const STATE_DIR: &str = "state";
+
+/// The files of one node.
+pub struct Storage {
+    dir: Arc<Directory>,
+    clock: Arc<dyn Clock>,
+    table_bytes: u64,
+    /// Held during a flush. Taken before `writer`.
+    flushing: Mutex<()>,
+    /// Held during a commit, and while a table is rewritten.
+    writer: Mutex<Collector>,
+    current: Mutex<Current>,
+}
+
+struct Current {
+    version: Arc<Version>,
+    durable: Option<Arc<Snapshot>>,
+    /// The state of the next checkpoint, until it is flushed.
+    cut: Option<StateView>,
+    /// What a snapshot that did not fit would have needed, until the next checkpoint.
+    wanted_bytes: u64,
+}
+
+/// Sizes and counts for operators.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// The length of all value tables.
+    pub value_table_bytes: u64,
+    /// The length of all history tables.
+    pub history_table_bytes: u64,
+    /// The same, and the large values that only the history has, without compression.
+    pub history_bytes: u64,
+    /// Whether the history was last pruned for its size, and not for its age.
+    pub is_history_full: bool,
+    pub damaged_tables: u64,
+    pub cache_bytes: u64,
+    /// How many values were read from tables since the start.
+    pub value_reads: u64,
+}
+
+impl Storage {
+    /// Reads the manifest. Nothing on the disk changes before [`Self::recover`]. A table should have
+    /// about `table_bytes`. Blocks.
+    ///
+    /// # Errors
+    /// `InvalidData` if the manifest is corrupt, or is missing beside other files.
+    pub fn open(os: &Os, data_dir: &Path, table_bytes: u64) -> io::Result<Self> {
+        let dir = Arc::new(Directory::new(
+            os.disk.clone(),
+            data_dir.join(STATE_DIR),
+            Cache::new(table_bytes)?,
+        ));
+        let durable = Snapshot::open(&dir)?.map(Arc::new);
+        let version =
+            Version::new(&dir, durable.as_ref().map(|it| it.tables.clone()).unwrap_or_default());
+        let current = Mutex::new(Current { version, durable, cut: None, wanted_bytes: 0 });
+        let (flushing, writer) = Default::default();
+        Ok(Self { dir, clock: os.clock.clone(), table_bytes, flushing, writer, current })
+    }
+
+    /// The state of the checkpoint, or an empty one. Blocks.
+    ///
+    /// # Errors
+    /// Those of [`Snapshot::decode`].
+    pub fn load(&self) -> io::Result<State> {
+        let mut state =
+            self.snapshot().map(|it| it.decode(&|_| Ok(()))).transpose()?.unwrap_or_default();
+        lock(&self.writer).live = Some(live_ids(state.current()));
+        self.attach(&mut state);
+        Ok(state)
+    }
+
+    /// Removes the files that the manifest does not name, and allows writes. Blocks.
+    pub fn recover(&self) -> io::Result<()> {
+        self.dir.recover()
+    }
+
+    /// From now on, writes fail with `WouldBlock`: the next run of the node owns the files.
+    pub fn close(&self) {
+        self.dir.close();
+        self.dir.cache.clear();
+    }
+
+    /// Lets a state read from the current tables, and free what they have.
+    pub fn attach(&self, state: &mut State) {
+        state.attach(self.version(), 2 * self.table_bytes);
+    }
+
+    /// The durable snapshot; `None` before the first checkpoint.
+    pub fn snapshot(&self) -> Option<Arc<Snapshot>> {
+        lock(&self.current).durable.clone()
+    }
+
+    /// Limits the memory of the cache. Takes time for each evicted value.
+    pub fn set_cache_bytes(&self, bytes: u64) {
+        self.dir.cache.set_capacity(bytes);
+    }
+
+    /// The free space that a flush, a rewrite and a checkpoint of this state need.
+    pub fn reserve_bytes(&self, view: &StateView) -> u64 {
+        let checkpoint = encoded_len(view, &[], Form::Checkpoint);
+        let rewrite = self.version().tables.values.iter().map(|it| it.meta.file.bytes).max();
+        checkpoint + view.unflushed_bytes() + rewrite.unwrap_or_default()
+    }
+
+    /// Takes time for each table.
+    pub fn usage(&self) -> Usage {
+        let tables = &self.version().tables;
+        Usage {
+            value_table_bytes: tables.values.iter().map(|it| it.meta.file.bytes).sum(),
+            history_table_bytes: tables.history.iter().map(|it| it.meta.file.bytes).sum(),
+            history_bytes: tables.history_bytes(),
+            is_history_full: tables.is_history_full,
+            damaged_tables: tables.iter().filter(|table| table.is_damaged()).count() as u64,
+            cache_bytes: self.dir.cache.used_bytes(),
+            value_reads: self.dir.value_reads.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Announces a checkpoint. Call this before a later view is taken for [`Self::flush`].
+    pub fn begin_checkpoint(&self, view: &StateView) {
+        lock(&self.current).cut = Some(view.clone());
+    }
+
+    /// Flushes the view of [`Self::begin_checkpoint`], and commits it with the caller's `extra`
+    /// bytes, unless a later snapshot was installed meanwhile. Returns the durable snapshot. Blocks.
+    pub fn checkpoint(&self, view: &StateView, extra: Bytes) -> io::Result<Arc<Snapshot>> {
+        self.flush(view)?;
+        self.with_sweep(|| {
+            let (checkpoint, live) = (Checkpoint::write(&self.dir, view, extra)?, live_ids(view));
+            let mut writer = lock(&self.writer);
+            let is_later =
+                |it: &Arc<Snapshot>| it.checkpoint.meta.next_index > checkpoint.meta.next_index;
+            if let Some(installed) = self.snapshot().filter(is_later) {
+                return Ok(installed);
+            }
+            let snapshot = self.commit(&mut writer, checkpoint, |_| {})?;
+            writer.live = Some(live);
+            lock(&self.current).wanted_bytes = 0;
+            Ok(snapshot)
+        })
+    }
+
+    fn version(&self) -> Arc<Version> {
+        lock(&self.current).version.clone()
+    }
+
+    /// Changes the tables in memory.
+    fn edit(&self, edit: impl FnOnce(&mut TableSet)) {
+        let mut current = lock(&self.current);
+        let mut tables = current.version.tables.clone();
+        edit(&mut tables);
+        current.version = Version::new(&self.dir, tables);
+    }
+
+    /// Changes the tables durably, and then in memory, where a flush may have added some.
+    fn commit(
+        &self,
+        writer: &mut Collector,
+        checkpoint: Arc<Checkpoint>,
+        edit: impl Fn(&mut TableSet),
+    ) -> io::Result<Arc<Snapshot>> {
+        let (mut tables, end) = (self.version().tables.clone(), checkpoint.meta.frontier());
+        edit(&mut tables);
+        let snapshot = Arc::new(Snapshot::new(&self.dir, checkpoint, tables.up_to(end)));
+        // A manifest that the next start would refuse must not replace a good one.
+        manifest::Manifest::from_bytes(&snapshot.manifest)?;
+        self.dir.write_manifest(&snapshot.manifest)?;
+        self.edit(edit);
+        let before = lock(&self.current).durable.replace(snapshot.clone());
+        let kept: BTreeSet<_> = snapshot.files().map(|(file, _)| file.number).collect();
+        for (file, bytes) in before.iter().flat_map(|it| it.files()) {
+            if !kept.contains(&file.number) {
+                file.retired.get_or_init(|| (self.clock.monotonic(), bytes));
+            }
+        }
+        writer.has_changed = true;
+        Ok(snapshot)
+    }
+
+    /// Afterwards removes what `write` has replaced, or has left incomplete on a full disk.
+    fn with_sweep<T>(&self, write: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let written = write();
+        let swept = self.dir.sweep(None);
+        written.and_then(|written| swept.map(|()| written))
+    }
+}
+
+/// The ids of the large values in the index.
+fn live_ids(view: &StateView) -> RoaringTreemap {
+    view.iter().filter_map(|(_, entry)| Some(entry.reference()?.id)).collect()
+}

@@ -1,0 +1,187 @@
+//! The manifest: which files are the snapshot.
+//!
+//! ```text
+//! u32 length of all this | [`Manifest`] as protobuf | u32 CRC-32C of all before
+//! ```
+
+use std::fmt::Display;
+use std::io;
+use std::ops::Range;
+
+use bitacora_state::Frontier;
+use bitacora_types::Index;
+use bytes::{BufMut, Bytes};
+use itertools::Itertools;
+use prost::Message;
+
+/// This many bytes name about a million tables.
+pub(crate) const MANIFEST_MAX_BYTES: usize = 64 << 20;
+/// Below this, sums of the sizes and counts in a manifest do not overflow.
+const SIZE_LIMIT: u64 = 1 << 40;
+
+/// The error for bytes that are not as they were written.
+pub(crate) fn invalid(why: impl Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why.to_string())
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct FileMeta {
+    /// Its name, without the suffix.
+    #[prost(uint64, tag = "1")]
+    pub(crate) number: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) bytes: u64,
+    /// Of the whole file.
+    #[prost(fixed32, tag = "3")]
+    pub(crate) crc: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct TableMeta {
+    #[prost(message, required, tag = "1")]
+    pub(crate) file: FileMeta,
+    /// The index block goes from here to the end of the file.
+    #[prost(uint64, tag = "2")]
+    pub(crate) index_offset: u64,
+    #[prost(fixed32, tag = "3")]
+    pub(crate) index_crc: u32,
+    /// Its span of value ids or sequence numbers. A file from another node may also have earlier
+    /// ones, which are ignored.
+    #[prost(uint64, tag = "4")]
+    pub(crate) start: u64,
+    #[prost(uint64, tag = "5")]
+    pub(crate) end: u64,
+    /// How many records the file has.
+    #[prost(uint64, tag = "6")]
+    pub(crate) records: u64,
+    /// Their length without compression.
+    #[prost(uint64, tag = "7")]
+    pub(crate) raw_bytes: u64,
+    /// Whether it waits for a repair.
+    #[prost(bool, tag = "8")]
+    pub(crate) is_damaged: bool,
+    /// Empty for a value table.
+    #[prost(message, required, tag = "9")]
+    pub(crate) history: HistoryMeta,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct HistoryMeta {
+    /// The table has all changes of the entries from this index up to, but without, the next field.
+    #[prost(uint64, tag = "1")]
+    pub(crate) start_index: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) end_index: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) first_unix_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub(crate) last_unix_ms: u64,
+    /// The length of the large values that its changes have replaced.
+    #[prost(uint64, tag = "5")]
+    pub(crate) replaced_bytes: u64,
+    /// Their ids are below this one.
+    #[prost(uint64, tag = "6")]
+    pub(crate) replaced_end: u64,
+}
+
+impl TableMeta {
+    pub(crate) const fn span(&self) -> Range<u64> {
+        self.start..self.end
+    }
+
+    /// What a history table counts against the limit of the history.
+    pub(crate) const fn history_bytes(&self) -> u64 {
+        self.file.bytes + self.history.replaced_bytes
+    }
+
+    fn is_valid(&self) -> bool {
+        let sizes = [self.file.bytes, self.raw_bytes, self.history.replaced_bytes];
+        self.start < self.end
+            && self.index_offset < self.file.bytes
+            && self.records <= self.raw_bytes
+            && sizes.iter().all(|size| *size < SIZE_LIMIT)
+    }
+}
+
+/// What a checkpoint covers.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct CheckpointMeta {
+    #[prost(message, required, tag = "1")]
+    pub(crate) file: FileMeta,
+    /// The caller's bytes, as in the file.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) extra: Bytes,
+    /// The memory that its state takes.
+    #[prost(uint64, tag = "3")]
+    pub(crate) state_bytes: u64,
+    /// The three fields of its [`Frontier`].
+    #[prost(uint64, tag = "4")]
+    pub(crate) sequence: u64,
+    #[prost(uint64, tag = "5")]
+    pub(crate) value_id: u64,
+    #[prost(uint64, tag = "6")]
+    pub(crate) index: u64,
+    /// The index after its last entry.
+    #[prost(uint64, tag = "7")]
+    pub(crate) next_index: u64,
+}
+
+impl CheckpointMeta {
+    pub(crate) const fn frontier(&self) -> Frontier {
+        Frontier { sequence: self.sequence, value_id: self.value_id, index: Index::new(self.index) }
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Manifest {
+    /// `None` before the first one.
+    #[prost(message, optional, tag = "1")]
+    pub(crate) checkpoint: Option<CheckpointMeta>,
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) values: Vec<TableMeta>,
+    #[prost(message, repeated, tag = "3")]
+    pub(crate) history: Vec<TableMeta>,
+    /// Whether the history was last pruned for its size, and not for its age.
+    #[prost(bool, tag = "4")]
+    pub(crate) is_history_full: bool,
+}
+
+impl Manifest {
+    pub(crate) fn to_bytes(&self) -> Bytes {
+        let mut bytes = Vec::new();
+        bytes.put_u32_le(u32::try_from(self.encoded_len() + 8).unwrap_or(u32::MAX));
+        bytes.extend(self.encode_to_vec());
+        bytes.put_u32_le(crc32c::crc32c(&bytes));
+        bytes.into()
+    }
+
+    pub(crate) fn from_bytes(bytes: &[u8]) -> io::Result<Self> {
+        let checked = bytes
+            .split_last_chunk()
+            .filter(|(rest, crc)| crc32c::crc32c(rest).to_le_bytes() == **crc);
+        let message = checked.and_then(|(rest, _)| rest.get(4..));
+        let manifest =
+            Self::decode(message.ok_or_else(|| invalid("the manifest has a wrong checksum"))?);
+        manifest.ok().filter(Self::is_valid).ok_or_else(|| invalid("the manifest is not valid"))
+    }
+
+    fn is_valid(&self) -> bool {
+        let end = self.checkpoint.clone().unwrap_or_default();
+        let is_complete = |it: &TableMeta| {
+            it.end - it.start <= it.records && it.history.start_index < it.history.end_index
+        };
+        let adjoins = |(one, next): (&TableMeta, &TableMeta)| {
+            (one.end, one.history.end_index) == (next.start, next.history.start_index)
+        };
+        end.file.bytes < SIZE_LIMIT
+            && self.values.iter().chain(&self.history).all(TableMeta::is_valid)
+            && self.values.is_sorted_by(|one, next| one.end <= next.start)
+            && self.values.last().is_none_or(|last| last.end <= end.value_id)
+            && self.history.iter().all(is_complete)
+            && self.history.iter().tuple_windows().all(adjoins)
+            && self
+                .history
+                .last()
+                .is_none_or(|last| (last.end, last.history.end_index) == (end.sequence, end.index))
+    }
+}

@@ -1,0 +1,268 @@
+//! Finds damaged tables, and writes them again with records from other nodes.
+//!
+//! A number means the same record on every node, so a repair does not depend on their files. This
+//! follows Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018).
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use bitacora_os::lock;
+use bitacora_state::{KeyChange, LargeValue, StateView};
+use bitacora_types::Index;
+use bytes::Bytes;
+use prost::Message;
+use roaring::RoaringTreemap;
+
+use crate::Storage;
+use crate::directory::FileKind;
+use crate::records::{decode_value, encode_value, write_history};
+use crate::table::{Table, TableWriter, numbered_key};
+use crate::version::{TableSet, find};
+
+/// A request has at most this many numbers, and a response ends after this many bytes.
+const REQUEST_NUMBERS_MAX: usize = 1024;
+const RESPONSE_BYTES: usize = 512 << 10;
+
+/// Asks another node for values or changes.
+#[derive(Clone, PartialEq, Message)]
+pub struct RecordsRequest {
+    /// Whether the numbers are sequence numbers, and not value ids.
+    #[prost(bool, tag = "1")]
+    is_history: bool,
+    #[prost(uint64, repeated, tag = "2")]
+    numbers: Vec<u64>,
+}
+
+/// The response to a [`RecordsRequest`].
+#[derive(Clone, PartialEq, Message)]
+pub struct RecordsResponse {
+    /// For the first numbers of the request; empty where the node has no readable record.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    records: Vec<Bytes>,
+    /// The CRC-32C of the request and of these records.
+    #[prost(fixed32, tag = "2")]
+    crc: u32,
+    /// The index after the last entry that the node has applied.
+    #[prost(uint64, tag = "3")]
+    pub next_index: u64,
+}
+
+fn checksum(request: &RecordsRequest, records: &[Bytes]) -> u32 {
+    records
+        .iter()
+        .fold(crc32c::crc32c(&request.encode_to_vec()), |crc, it| crc32c::crc32c_append(crc, it))
+}
+
+/// The records of one damaged table, while they are gathered in memory.
+pub struct Repair {
+    table: Arc<Table>,
+    records: BTreeMap<u64, Bytes>,
+    missing: RoaringTreemap,
+    /// Whether it has a record that the table cannot give.
+    has_gained: bool,
+}
+
+impl Repair {
+    fn is_history(&self) -> bool {
+        self.table.file.kind == FileKind::History
+    }
+
+    /// The request for the missing records from this number on, if there are any.
+    pub fn request(&self, from: u64) -> Option<RecordsRequest> {
+        let numbers: Vec<_> =
+            self.missing.iter().skip_while(|it| *it < from).take(REQUEST_NUMBERS_MAX).collect();
+        (!numbers.is_empty()).then(|| RecordsRequest { is_history: self.is_history(), numbers })
+    }
+
+    /// Takes the records of a response. Returns the number to continue at; `None` if it is not valid.
+    pub fn add(&mut self, request: &RecordsRequest, response: RecordsResponse) -> Option<u64> {
+        let mut next = None;
+        (checksum(request, &response.records) == response.crc).then_some(())?;
+        for (number, record) in request.numbers.iter().zip(response.records) {
+            self.has_gained |= self.insert(*number, record);
+            next = number.checked_add(1);
+        }
+        next
+    }
+
+    fn insert(&mut self, number: u64, record: Bytes) -> bool {
+        let history = self.table.meta.history;
+        let is_within =
+            |it: KeyChange| (history.start_index..history.end_index).contains(&it.index.get());
+        let is_valid = if self.is_history() {
+            KeyChange::decode(&record).is_some_and(is_within)
+        } else {
+            decode_value(&record).is_some()
+        };
+        if is_valid {
+            self.missing.remove(number);
+            self.records.insert(number, record);
+        }
+        is_valid
+    }
+}
+
+impl Storage {
+    /// Verifies the first file whose number is at least `from`. Returns its number and its length in
+    /// bytes; `None` after the last one. Blocks.
+    pub fn scrub(&self, from: u64) -> Option<(u64, u64)> {
+        let (version, durable) = (self.version(), self.snapshot());
+        let table = version
+            .tables
+            .iter()
+            .filter(|it| it.file.number >= from)
+            .min_by_key(|it| it.file.number);
+        let before_table = from..table.map_or(u64::MAX, |table| table.file.number);
+        let file = if let Some(it) =
+            durable.filter(|it| before_table.contains(&it.checkpoint.file.number))
+        {
+            it.scrub_checkpoint();
+            it.checkpoint.meta.file
+        } else {
+            // The table records its damage.
+            let _ = table?.verify();
+            table?.meta.file
+        };
+        Some((file.number, file.bytes))
+    }
+
+    /// The number of the newest file, at which a pass of [`Self::scrub`] may end.
+    pub fn last_file_number(&self) -> u64 {
+        let checkpoint = self.snapshot().map(|it| it.checkpoint.file.number);
+        self.version()
+            .tables
+            .iter()
+            .map(|it| it.file.number)
+            .chain(checkpoint)
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// The file numbers of the damaged tables. History is first: it shows which values are needed.
+    pub fn damaged_tables(&self) -> Vec<u64> {
+        self.version()
+            .tables
+            .iter()
+            .rev()
+            .filter(|it| it.is_damaged())
+            .map(|it| it.file.number)
+            .collect()
+    }
+
+    /// Reads what is left of a damaged table; `None` if it is gone. Blocks.
+    pub fn start_repair(&self, file_number: u64) -> Option<Repair> {
+        let table = self.version().tables.iter().find(|it| it.file.number == file_number)?.clone();
+        let wrong = lock(&table.damage).clone()?;
+        let missing = self.needed_numbers(&table);
+        let mut repair =
+            Repair { table: table.clone(), records: BTreeMap::new(), missing, has_gained: false };
+        for (number, record) in table.numbered(table.meta.start).flatten() {
+            if table.meta.span().contains(&number) && !wrong.contains(number) {
+                repair.insert(number, record);
+            }
+        }
+        if !repair.is_history() {
+            for id in repair.missing.clone() {
+                let cached = self.dir.cache.value(id).as_ref().and_then(intact_record);
+                repair.has_gained |= cached.is_some_and(|record| repair.insert(id, record));
+            }
+        }
+        Some(repair)
+    }
+
+    fn needed_numbers(&self, table: &Table) -> RoaringTreemap {
+        let (writer, span) = (lock(&self.writer), table.meta.span());
+        let is_covered = |end| table.file.kind == FileKind::Values && span.end <= end;
+        let Some(durable) = self.snapshot().filter(|it| is_covered(it.tables.end.value_id)) else {
+            return span.collect();
+        };
+        let (mut needed, _) = writer.needed_ids(&durable.tables);
+        needed.remove_range(..span.start);
+        needed.remove_range(span.end..);
+        needed
+    }
+
+    /// Replaces the table if that makes more records readable. Returns whether it is complete now.
+    /// Blocks.
+    pub fn finish_repair(&self, repair: &Repair) -> io::Result<bool> {
+        let (old, is_complete) = (&repair.table, repair.missing.is_empty());
+        let writer = &mut lock(&self.writer);
+        let is_better = is_complete || (repair.has_gained && !repair.is_history());
+        if !is_better || !self.version().tables.contains(old) {
+            return Ok(false);
+        }
+        self.with_sweep(|| {
+            let new = self.write_repaired(repair)?;
+            let replace =
+                |tables: &mut TableSet| tables.replace(old.file.kind, &old.meta.span(), Some(&new));
+            match self.snapshot() {
+                Some(durable) => drop(self.commit(writer, durable.checkpoint.clone(), replace)?),
+                None => self.edit(replace),
+            }
+            Ok(())
+        })?;
+        let (file, missing_records) = (old.file.path.display(), repair.missing.len());
+        tracing::info!(event = "table_repaired", %file, missing_records, "replaced a damaged file");
+        Ok(is_complete)
+    }
+
+    fn write_repaired(&self, repair: &Repair) -> io::Result<Arc<Table>> {
+        let meta = &repair.table.meta;
+        if repair.is_history() {
+            let changes: Vec<_> =
+                repair.records.values().filter_map(|it| KeyChange::decode(it)).collect();
+            let start = (meta.start, Index::new(meta.history.start_index));
+            return Ok(write_history(&self.dir, start, &Vec::from_iter(&changes))?.0);
+        }
+        let mut out = TableWriter::create(&self.dir, FileKind::Values, meta.file.bytes)?;
+        out.meta.is_damaged = !repair.missing.is_empty();
+        repair
+            .records
+            .iter()
+            .try_for_each(|(id, record)| out.add(&numbered_key(*id), &[record]))?;
+        out.finish(meta.span())
+    }
+
+    /// Serves another node's repair from a blocking view. Blocks.
+    pub fn read_records(&self, view: &StateView, request: &RecordsRequest) -> RecordsResponse {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        for number in request.numbers.iter().take(REQUEST_NUMBERS_MAX) {
+            let record = if request.is_history {
+                change_record(view, *number)
+            } else {
+                self.value_record(view, *number)
+            };
+            bytes += record.as_ref().map_or(0, Bytes::len);
+            records.push(record.unwrap_or_default());
+            if bytes >= RESPONSE_BYTES {
+                break;
+            }
+        }
+        RecordsResponse {
+            crc: checksum(request, &records),
+            records,
+            next_index: view.next_index().get(),
+        }
+    }
+
+    fn value_record(&self, view: &StateView, id: u64) -> Option<Bytes> {
+        if let Some(value) = view.values().unflushed(id) {
+            return intact_record(value);
+        }
+        let version = self.version();
+        let table = find(&version.tables.values, id).ok()?;
+        let is_wrong = lock(&table.damage).as_ref().is_some_and(|wrong| wrong.contains(id));
+        table.get(id).ok().filter(|_| !is_wrong)
+    }
+}
+
+fn intact_record(value: &LargeValue) -> Option<Bytes> {
+    value.is_intact().then(|| encode_value(value.entry.value()))
+}
+
+fn change_record(view: &StateView, sequence: u64) -> Option<Bytes> {
+    let mut record = Vec::new();
+    view.change(sequence).ok().filter(|change| change.check().is_ok())?.encode(&mut record);
+    Some(record.into())
+}

@@ -1,0 +1,232 @@
+//! A table: an immutable file of sorted records, like the `SSTable` of Bigtable (OSDI 2006, §4).
+//!
+//! ```text
+//! data blocks | index block
+//! index record: the last key of a block -> u64 offset | u32 length | u32 CRC-32C | u32 records
+//! ```
+//!
+//! The manifest has the checksum of the index, and the index those of the blocks. So a block at a
+//! wrong place, or from another file, is noticed too.
+
+use std::io;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+
+use bitacora_os::lock;
+use bitacora_state::ReadError;
+use bytes::{Buf, BufMut, Bytes};
+use itertools::Itertools;
+use roaring::RoaringTreemap;
+
+use crate::block::{Block, put_record};
+use crate::directory::{Directory, File, FileKind, FileWriter};
+use crate::manifest::{TableMeta, invalid};
+
+/// Only a block with a single record is longer, before compression.
+const BLOCK_BYTES: usize = 8 << 10;
+/// The first byte of the key of a value or a change. Its number follows in big endian.
+const NUMBERED: u8 = 0;
+
+pub(crate) fn numbered_key(number: u64) -> [u8; 9] {
+    let mut key = [NUMBERED; 9];
+    key[1..].copy_from_slice(&number.to_be_bytes());
+    key
+}
+
+fn key_number(key: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(key.strip_prefix(&[NUMBERED])?.try_into().ok()?))
+}
+
+/// The value of an index record.
+struct BlockHandle {
+    offset: u64,
+    length: u64,
+    crc: u32,
+    records: u64,
+}
+
+impl BlockHandle {
+    fn decode(mut bytes: Bytes) -> io::Result<Self> {
+        let (offset, length) = (bytes.try_get_u64_le()?, bytes.try_get_u32_le()?.into());
+        Ok(Self {
+            offset,
+            length,
+            crc: bytes.try_get_u32_le()?,
+            records: bytes.try_get_u32_le()?.into(),
+        })
+    }
+}
+
+pub(crate) struct Table {
+    dir: Arc<Directory>,
+    pub(crate) file: Arc<File>,
+    pub(crate) meta: TableMeta,
+    /// If it needs a repair: the values that are wrong although their block has its checksum.
+    pub(crate) damage: Mutex<Option<RoaringTreemap>>,
+}
+
+impl Table {
+    pub(crate) fn new(dir: &Arc<Directory>, file: Arc<File>, meta: &TableMeta) -> Arc<Self> {
+        let damage = Mutex::new(meta.is_damaged.then(RoaringTreemap::new));
+        Arc::new(Self { dir: dir.clone(), file, meta: *meta, damage })
+    }
+
+    pub(crate) fn is_damaged(&self) -> bool {
+        lock(&self.damage).is_some()
+    }
+
+    /// Records a failed read, so that the table is repaired.
+    pub(crate) fn report(&self, error: &io::Error) -> ReadError {
+        if self.file.is_removed() {
+            return ReadError::Removed;
+        }
+        lock(&self.damage).get_or_insert_with(|| {
+            tracing::error!(
+                event = "table_damaged",
+                file = %self.file.path.display(),
+                %error,
+                "a file is damaged; the node repairs it from the other members. Check the disk"
+            );
+            RoaringTreemap::new()
+        });
+        ReadError::Damaged(None)
+    }
+
+    /// Reads the whole file.
+    pub(crate) fn verify(&self) -> Result<(), ReadError> {
+        self.dir.verify(&self.file, &self.meta.file).map_err(|error| self.report(&error))
+    }
+
+    fn read_block(&self, offset: u64, length: u64, crc: u32) -> io::Result<Block> {
+        if offset.saturating_add(length) > self.meta.file.bytes {
+            return Err(invalid("a block is outside of the file"));
+        }
+        let stored = self.dir.read(&self.file, offset, length)?;
+        if crc32c::crc32c(&stored) != crc {
+            return Err(invalid(format_args!("the block at byte {offset} has a wrong checksum")));
+        }
+        Block::decode(&stored)
+    }
+
+    fn index(&self) -> io::Result<Arc<Block>> {
+        let TableMeta { file, index_offset, index_crc, .. } = self.meta;
+        self.dir.cache.index(file.number, || {
+            self.read_block(index_offset, file.bytes - index_offset, index_crc)
+        })
+    }
+
+    /// The records from the key `first` on. After an error, it continues with the next block.
+    pub(crate) fn scan(
+        &self,
+        first: Bytes,
+    ) -> impl Iterator<Item = Result<(Bytes, Bytes), ReadError>> {
+        let handles = self
+            .index()
+            .map(|index| (index.seek(&first)..).map_while(move |position| index.get(position)));
+        let blocks = std::iter::once(handles).flatten_ok().map(move |handle| {
+            let BlockHandle { offset, length, crc, .. } = BlockHandle::decode(handle?.1)?;
+            let block = self.read_block(offset, length, crc)?;
+            Ok((block.seek(&first)..).map_while(move |position| block.get(position)))
+        });
+        blocks.map(|block| block.map_err(|error| self.report(&error))).flatten_ok()
+    }
+
+    /// The values or the changes from this number on.
+    pub(crate) fn numbered(
+        &self,
+        from: u64,
+    ) -> impl Iterator<Item = Result<(u64, Bytes), ReadError>> {
+        let records = self.scan(Bytes::copy_from_slice(&numbered_key(from)));
+        records.map_ok(|(key, value)| Some((key_number(&key)?, value))).map_while(Result::transpose)
+    }
+
+    /// The value or the change with this number.
+    pub(crate) fn get(&self, number: u64) -> Result<Bytes, ReadError> {
+        match self.numbered(number).next().transpose()? {
+            Some((found, record)) if found == number => Ok(record),
+            _ if self.is_damaged() => Err(ReadError::Damaged(None)),
+            _ => Err(ReadError::Removed),
+        }
+    }
+
+    /// The bytes of the other values on disk, if the values of a block had equal lengths.
+    pub(crate) fn garbage_bytes(&self, needed: &RoaringTreemap) -> io::Result<u64> {
+        let (index, mut start, mut garbage) = (self.index()?, self.meta.start, 0);
+        for (last, handle) in (0..).map_while(|position| index.get(position)) {
+            let BlockHandle { length, records, .. } = BlockHandle::decode(handle)?;
+            let end = key_number(&last).unwrap_or_default().saturating_add(1).max(start);
+            let unneeded = records.saturating_sub(needed.range_cardinality(start..end));
+            (start, garbage) = (end, garbage + (length * unneeded).div_ceil(records.max(1)));
+        }
+        Ok(garbage.min(self.meta.file.bytes))
+    }
+}
+
+/// Writes a table from records in ascending order.
+pub(crate) struct TableWriter {
+    dir: Arc<Directory>,
+    out: FileWriter,
+    /// The caller sets what only history tables have.
+    pub(crate) meta: TableMeta,
+    index: Vec<u8>,
+    block: Vec<u8>,
+    block_records: u32,
+    last_key: Vec<u8>,
+}
+
+impl TableWriter {
+    pub(crate) fn create(
+        dir: &Arc<Directory>,
+        kind: FileKind,
+        expected_bytes: u64,
+    ) -> io::Result<Self> {
+        let (dir, out) = (dir.clone(), dir.create(kind, expected_bytes)?);
+        let (meta, index, block, last_key) = Default::default();
+        Ok(Self { dir, out, meta, index, block, block_records: 0, last_key })
+    }
+
+    /// Adds a record whose value has these parts.
+    pub(crate) fn add(&mut self, key: &[u8], value: &[&[u8]]) -> io::Result<()> {
+        let length = key.len() + value.iter().map(|part| part.len()).sum::<usize>();
+        if self.block.len() + length > BLOCK_BYTES {
+            self.finish_block()?;
+        }
+        self.block_records += 1;
+        self.meta.records += 1;
+        self.meta.raw_bytes += length as u64;
+        key.clone_into(&mut self.last_key);
+        put_record(&mut self.block, key, value)
+    }
+
+    fn finish_block(&mut self) -> io::Result<()> {
+        if self.block.is_empty() {
+            return Ok(());
+        }
+        let (stored, mut handle) =
+            (lz4_flex::block::compress_prepend_size(&self.block), Vec::new());
+        handle.put_u64_le(self.out.meta.bytes);
+        handle.put_u32_le(stored.len().try_into().map_err(io::Error::other)?);
+        handle.put_u32_le(crc32c::crc32c(&stored));
+        handle.put_u32_le(std::mem::take(&mut self.block_records));
+        put_record(&mut self.index, &self.last_key, &[&handle])?;
+        self.block.clear();
+        self.out.append(&stored)
+    }
+
+    pub(crate) fn finish(mut self, span: Range<u64>) -> io::Result<Arc<Table>> {
+        self.finish_block()?;
+        let index = lz4_flex::block::compress_prepend_size(&self.index);
+        let (index_offset, index_crc) = (self.out.meta.bytes, crc32c::crc32c(&index));
+        self.out.append(&index)?;
+        let (name, file) = self.out.finish()?;
+        let meta = TableMeta {
+            file,
+            index_offset,
+            index_crc,
+            start: span.start,
+            end: span.end,
+            ..self.meta
+        };
+        Ok(Table::new(&self.dir, name, &meta))
+    }
+}

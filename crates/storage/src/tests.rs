@@ -1,0 +1,483 @@
+//! Compares states on tables with a model: the same entries in a state that is never flushed.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bitacora_os::Os;
+use bitacora_os::fake::{ManualClock, MemDisk, TearPolicy};
+use bitacora_state::command::txn::{Condition, KeyRange, Operand, Relation, Txn, TxnOp};
+use bitacora_state::command::{Command, Expiry, Outcome, Precondition, Proposal};
+use bitacora_state::{KeyChange, Load, ReadError, State, StateView, borrowed};
+use bitacora_types::{Index, Key, KeyEntry, Position, Term, Value};
+use bytes::Bytes;
+use itertools::Itertools;
+use rand::prelude::*;
+
+use crate::{IncomingSnapshot, Retention, Storage, fuzzing};
+
+const TABLE_BYTES: u64 = 12_000;
+
+fn keep(max_bytes: u64) -> Retention {
+    Retention { max_bytes, ..Retention::default() }
+}
+
+fn key(number: u64) -> Key {
+    Key::new(format!("k{number:02}")).unwrap()
+}
+
+fn value(random: &mut StdRng, length: usize) -> Value {
+    let bytes: Vec<u8> = (0..length).map(|_| random.random()).collect();
+    Value::with_content_type(bytes, ["", "a/b"][length % 2]).unwrap()
+}
+
+fn put(number: u64, length: usize) -> Command {
+    Command::put_all(vec![(key(number), value(&mut StdRng::seed_from_u64(number), length))])
+}
+
+fn any_command(random: &mut StdRng) -> Command {
+    let length = *[0, 9, 256, 257, 600, 3001].choose(random).unwrap();
+    // Some keys change rarely, so that old tables keep some of their values.
+    let key = key(random.random_range(0..6) * random.random_range(1..6));
+    let (value, keys) = (value(random, length), KeyRange::prefix(key.as_bytes()[..2].to_vec()));
+    let put = TxnOp::Put { key: key.clone(), value: value.clone(), lease: None };
+    let ops = match random.random_range(0..20) {
+        0 => vec![TxnOp::Delete { keys }],
+        1 => vec![put, TxnOp::Delete { keys: (&key).into() }],
+        2 => vec![put.clone(), put],
+        3 | 4 => vec![put, TxnOp::List { keys, limit: 3 }],
+        5 => vec![TxnOp::Get { key: key.clone() }, TxnOp::Update { key, value: None, lease: None }],
+        6 | 7 => {
+            let conditions = vec![Condition {
+                keys: (&key).into(),
+                relation: Relation::Less,
+                operand: Operand::Value(value),
+            }];
+            return Command::Txn(Txn { conditions, ..vec![put].into() });
+        }
+        ttl_ms @ (8 | 9) => {
+            return Command::Put {
+                key,
+                value,
+                precondition: Precondition::None,
+                expiry: Expiry::After { ttl_ms },
+            };
+        }
+        _ => vec![put],
+    };
+    Command::Txn(ops.into())
+}
+
+/// A log, with the outcome of each entry and the state after it.
+struct Model(Vec<(Proposal, Outcome, StateView)>);
+
+fn at(index: usize) -> Position {
+    Position { term: Term::new(1), index: Index::new(index as u64) }
+}
+
+impl Model {
+    fn new(commands: impl IntoIterator<Item = Command>) -> Self {
+        let mut state = State::new();
+        let apply = |(index, command)| {
+            let proposal = Proposal {
+                wall_unix_ms: index as u64,
+                origin: "a".parse().unwrap(),
+                principal: None,
+                command,
+            };
+            (proposal.clone(), state.apply(at(index), Some(proposal)).unwrap(), state.view())
+        };
+        Self(commands.into_iter().enumerate().map(apply).collect())
+    }
+
+    fn random(seed: u64, entries: usize) -> Self {
+        let mut random = StdRng::seed_from_u64(seed);
+        Self::new((0..entries).map(|_| any_command(&mut random)))
+    }
+}
+
+fn all_changes(
+    view: &StateView,
+    mut from: Index,
+    keys: &KeyRange,
+) -> Result<Vec<KeyChange<KeyEntry>>, ReadError> {
+    let mut all = Vec::new();
+    while from < view.next_index() {
+        let (page, next) = view.changes(from, keys, 7, usize::MAX)?;
+        assert!(next > from);
+        all.extend(page.load(view.values())?);
+        from = next;
+    }
+    Ok(all)
+}
+
+struct Node {
+    disk: MemDisk,
+    clock: Arc<ManualClock>,
+    storage: Arc<Storage>,
+    state: State,
+}
+
+impl Node {
+    fn open(disk: &MemDisk) -> io::Result<Self> {
+        let clock = Arc::new(ManualClock::default());
+        let os = Os { disk: Arc::new(disk.clone()), clock: clock.clone(), ..Os::system() };
+        let storage = Arc::new(Storage::open(&os, Path::new("/"), TABLE_BYTES)?);
+        let state = storage.load()?;
+        storage.recover()?;
+        Ok(Self { disk: disk.clone(), clock, storage, state })
+    }
+
+    /// With a checkpoint after so many entries, and an empty cache.
+    fn at(model: &Model, end: usize) -> Self {
+        let mut node = Self::open(&MemDisk::new()).unwrap();
+        node.apply(model, end).and_then(|()| node.checkpoint()).unwrap();
+        node.restarted()
+    }
+
+    fn restarted(&self) -> Self {
+        Self::open(&self.disk.after_crash(TearPolicy::Nothing, 0)).unwrap()
+    }
+
+    fn next(&self) -> usize {
+        self.state.current().next_index().get().try_into().unwrap()
+    }
+
+    fn apply(&mut self, model: &Model, end: usize) -> io::Result<()> {
+        for (index, (proposal, outcome, _)) in
+            model.0.iter().enumerate().take(end).skip(self.next())
+        {
+            let before = self.state.current().hash();
+            let found = self.state.apply(at(index), Some(proposal.clone())).or_else(|_| {
+                assert_eq!(self.state.current().hash(), before, "a cache miss changes nothing");
+                self.state.apply_blocking(at(index), Some(proposal.clone()))
+            });
+            assert_eq!(found.map_err(io::Error::other)?, *outcome);
+            if self.storage.is_flush_due(self.state.current()) {
+                self.storage.flush(self.state.current())?;
+                self.storage.attach(&mut self.state);
+            }
+        }
+        Ok(())
+    }
+
+    fn checkpoint(&mut self) -> io::Result<()> {
+        self.checkpoint_while(|_| Ok(()))
+    }
+
+    fn checkpoint_while(
+        &mut self,
+        meanwhile: impl FnOnce(&mut Self) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let view = self.state.view();
+        self.storage.begin_checkpoint(&view);
+        meanwhile(self)?;
+        self.storage.checkpoint(&view, Bytes::new())?;
+        self.storage.attach(&mut self.state);
+        Ok(())
+    }
+
+    fn maintain(&mut self, retention: Retention) -> io::Result<()> {
+        for _ in 0..1000 {
+            self.clock.advance(Duration::from_secs(1));
+            if !self.storage.maintain(&retention)? {
+                return Ok(());
+            }
+            self.storage.attach(&mut self.state);
+        }
+        panic!("the maintenance does not end")
+    }
+
+    /// Returns the bytes that were sent.
+    fn install_from(&mut self, sender: &Self) -> io::Result<u64> {
+        let (sent, mut bytes) = (sender.storage.snapshot().unwrap(), 0);
+        let mut incoming = IncomingSnapshot::new(self.storage.clone(), sent.stream_bytes(), true);
+        loop {
+            let chunk = sent.read_stream(incoming.position(), 1500)?;
+            bytes += chunk.len() as u64;
+            if let Some(snapshot) = incoming.append(&chunk)? {
+                let mut state = snapshot.decode(&|_| Ok(()))?;
+                self.storage.install(&snapshot, Some(&mut state))?;
+                self.state = state;
+                return Ok(bytes);
+            }
+        }
+    }
+
+    fn scrub_and_repair(&mut self, peers: &[&Self]) -> io::Result<()> {
+        std::iter::successors(Some(0), |from| Some(self.storage.scrub(*from)?.0 + 1)).count();
+        for file in self.storage.damaged_tables() {
+            let mut repair = self.storage.start_repair(file).unwrap();
+            for peer in peers {
+                let mut next = 0;
+                while let Some(request) = repair.request(next) {
+                    let response =
+                        peer.storage.read_records(&peer.state.view().blocking(), &request);
+                    next = repair.add(&request, response).unwrap();
+                }
+            }
+            self.storage.finish_repair(&repair)?;
+        }
+        self.storage.attach(&mut self.state);
+        Ok(())
+    }
+
+    fn files(&self, suffix: &str) -> Vec<(PathBuf, u64)> {
+        self.disk
+            .file_lengths()
+            .into_iter()
+            .filter(|it| it.0.to_str().unwrap().ends_with(suffix))
+            .collect()
+    }
+
+    /// Each read fails, or agrees with the model.
+    fn check(&self, model: &Model) -> Result<(), ReadError> {
+        let Some((.., expected)) = model.0[..self.next()].last() else { return Ok(()) };
+        let (view, one) = (self.state.view().blocking(), key(self.next() as u64 % 6));
+        assert_eq!((view.hash(), view.revision()), (expected.hash(), expected.revision()));
+        for (key, entry) in view.iter() {
+            assert_eq!(view.values().load(key, entry)?, expected.values().load(key, entry)?);
+        }
+        let start = view.history_start();
+        for keys in [KeyRange::all(), (&one).into()] {
+            assert_eq!(all_changes(&view, start, &keys)?, all_changes(expected, start, &keys)?);
+        }
+        let kept: Range<usize> = usize::try_from(start.get()).unwrap()..self.next();
+        for index in kept.clone().step_by(1 + kept.len() / 3) {
+            let (then, index) = (&model.0[index].2, at(index).index);
+            let found: Vec<_> = view.range_at(index, &KeyRange::all())?.try_collect()?;
+            assert_eq!(found, then.iter().map(borrowed).collect_vec());
+            for (key, entry) in then.iter() {
+                assert_eq!(
+                    view.lease_ttl_ms(key, entry, index)?,
+                    then.lease_ttl_ms(key, entry, index)?
+                );
+            }
+            let found: Vec<_> = view.key_history(&one, index).try_collect()?;
+            assert_eq!(
+                found,
+                expected
+                    .key_history(&one, index)
+                    .flatten()
+                    .take_while(|it| it.index >= start)
+                    .collect_vec()
+            );
+            if view.history_start_unix_ms().is_some_and(|first| first <= index.get()) {
+                assert_eq!(view.index_at(index.get())?, expected.index_at(index.get())?);
+            }
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn reads_agree_with_the_model_across_flushes_pruning_restarts_and_transfers() {
+    let mut installs = 0;
+    for seed in 0..12 {
+        let (model, mut random) = (Model::random(seed, 900), StdRng::seed_from_u64(seed));
+        let mut nodes = [1, 2, 3].map(|end| Node::at(&model, end));
+        for _ in 0..90 {
+            nodes.shuffle(&mut random);
+            let [node, other, _] = &mut nodes;
+            let end = node.next() + random.random_range(0..50);
+            let is_behind =
+                other.storage.snapshot().unwrap().checkpoint.meta.next_index > node.next() as u64;
+            match random.random_range(0..9) {
+                0 => *node = node.restarted(),
+                1 | 2 => node.maintain(keep(random.random_range(0..4_u64) * 20_000)).unwrap(),
+                3 | 4 if is_behind => {
+                    node.checkpoint_while(|it| it.install_from(other).map(drop)).unwrap();
+                    installs += 1;
+                }
+                3..7 => node.checkpoint_while(|it| it.apply(&model, end)).unwrap(),
+                _ => node.apply(&model, end).unwrap(),
+            }
+            node.check(&model).unwrap();
+        }
+    }
+    assert!(installs > 30, "{installs}");
+}
+
+#[test]
+fn a_crash_or_an_error_at_any_disk_call_keeps_the_last_checkpoint() {
+    let model = Model::random(1, 100);
+    let leader = Node::at(&model, 100);
+    let run = |disk: &MemDisk, durable: &mut usize| {
+        let mut node = Node::open(disk)?;
+        for end in [25, 50, 70] {
+            node.apply(&model, end)?;
+            node.checkpoint_while(|it| it.apply(&model, end + 12))?;
+            *durable = end;
+            node.maintain(keep(5000))?;
+        }
+        node.storage.version().tables.values[0].report(&io::Error::other("a read has failed once"));
+        node.scrub_and_repair(&[])?;
+        node.install_from(&leader)?;
+        *durable = 100;
+        node.maintain(keep(0))
+    };
+    let complete = MemDisk::new();
+    run(&complete, &mut 0).unwrap();
+    assert!(complete.mutating_call_count() > 150);
+    for (call, inject) in (0..complete.mutating_call_count())
+        .cartesian_product([MemDisk::crash_at_call, MemDisk::fail_at_call])
+    {
+        let (disk, mut durable) = (MemDisk::new(), 0);
+        inject(&disk, call);
+        assert!(run(&disk, &mut durable).is_err(), "call {call}");
+        for tear in TearPolicy::ALL {
+            let node = Node::open(&disk.after_crash(tear, call)).unwrap();
+            assert!(node.next() >= durable, "call {call}");
+            node.check(&model).unwrap();
+            let named = node.storage.snapshot().map_or(0, |it| it.files().count());
+            assert_eq!(node.files("").len(), named + 1, "call {call} leaves no other file");
+            assert_eq!(node.restarted().next(), node.next(), "what a start finds is durable");
+        }
+    }
+}
+
+#[test]
+fn damage_anywhere_is_never_read_and_a_peer_repairs_it() {
+    let model = Model::random(2, 30);
+    let (intact, peer) = (Node::at(&model, 25), Node::at(&model, 30));
+    for (path, length) in intact.files("") {
+        for offset in (0..length).rev().step_by(1 + usize::try_from(length).unwrap() / 40) {
+            let disk = intact.restarted().disk;
+            match offset % 9 {
+                0 => disk.erase(&path),
+                1 => disk.truncate(&path, offset).unwrap(),
+                _ => drop(disk.flip_bits(&path, offset, 4).unwrap()),
+            }
+            let before = disk.all_file_contents();
+            let Ok(mut node) = Node::open(&disk) else {
+                assert!(path.extension().is_none_or(|it| it == "checkpoint"));
+                assert_eq!(disk.all_file_contents(), before, "a refused start changes nothing");
+                continue;
+            };
+            assert!(matches!(node.check(&model), Ok(()) | Err(ReadError::Damaged(_))));
+            node.scrub_and_repair(&[&peer]).unwrap();
+            assert!(
+                node.storage.snapshot().unwrap().verify_tables().all(|(.., is_intact)| is_intact)
+            );
+            node.restarted().check(&model).unwrap();
+        }
+    }
+}
+
+#[test]
+fn nodes_with_damage_in_different_values_repair_each_other() {
+    let model = Model::new([put(0, 5000), put(1, 5000)]);
+    let [mut one, mut other] = [100, 6000].map(|offset| {
+        let node = Node::at(&model, 2);
+        node.disk.flip_bits(&node.files("values")[0].0, offset, 1).unwrap();
+        node
+    });
+    let mut joined = Node::open(&MemDisk::new()).unwrap();
+    joined.install_from(&one).unwrap();
+    assert_eq!(joined.restarted().storage.usage().damaged_tables, 1);
+    one.scrub_and_repair(&[&other]).unwrap();
+    other.scrub_and_repair(&[&joined]).unwrap();
+    assert_eq!((one.check(&model), other.check(&model)), (Ok(()), Ok(())));
+}
+
+#[test]
+fn a_single_node_keeps_a_damaged_table_until_its_key_is_replaced() {
+    let model = Model::new([put(0, 5000), put(1, 5000), put(1, 1)]);
+    let mut node = Node::at(&model, 2);
+    node.disk.flip_bits(&node.files("values")[0].0, 6000, 1).unwrap();
+    let before = node.files("values");
+    node.scrub_and_repair(&[]).and_then(|()| node.maintain(keep(0))).unwrap();
+    let damaged = Err(ReadError::Damaged(Some(key(1))));
+    assert_eq!((&node.check(&model), node.files("values")), (&damaged, before));
+    let list = Command::Txn(vec![TxnOp::List { keys: KeyRange::all(), limit: 1 }].into());
+    assert_eq!(node.state.view().blocking().preload(&list), damaged, "a delete may come first");
+    node.apply(&model, 3).and_then(|()| node.checkpoint()).unwrap();
+    node.maintain(keep(0)).and_then(|()| node.scrub_and_repair(&[])).unwrap();
+    assert_eq!((node.check(&model), node.storage.usage().damaged_tables), (Ok(()), 0));
+}
+
+#[test]
+fn values_stay_while_it_is_unknown_which_ones_the_history_needs() {
+    let model = Model::new((0..30).map(|_| put(0, 5000)));
+    let mut node = Node::at(&model, 30);
+    node.disk.erase(&node.files("history")[3].0);
+    node.maintain(keep(u64::MAX)).unwrap();
+    node.scrub_and_repair(&[&Node::at(&model, 30)]).unwrap();
+    node.check(&model).unwrap();
+}
+
+#[test]
+fn a_follower_gets_only_the_tables_that_it_lacks() {
+    let model = Model::new((0..100).map(|number| put(number, 3000)));
+    let (leader, mut follower) = (Node::at(&model, 100), Node::at(&model, 90));
+    assert!(follower.install_from(&leader).unwrap() < leader.disk.used_bytes() / 5);
+    assert_eq!(
+        (follower.check(&model), follower.state.current().history_start()),
+        (Ok(()), Index::new(0))
+    );
+}
+
+#[test]
+fn overwrites_leave_at_most_twice_the_kept_bytes_and_old_changes_expire() {
+    let mut random = StdRng::seed_from_u64(0);
+    let model = Model::new((0..2000).map(|_| put(random.random_range(0..200), 1000)));
+    let mut node = Node::at(&model, 2000);
+    node.maintain(Retention { expired_unix_ms: 1900, ..keep(u64::MAX) }).unwrap();
+    assert!((1880..=1900).contains(&node.state.current().history_start().get()));
+    assert!(node.disk.used_bytes() < 2 * 300 * 1000 && !node.storage.usage().is_history_full);
+    node.check(&model).unwrap();
+}
+
+#[test]
+fn a_full_disk_prunes_the_history_and_then_frees_each_deleted_value() {
+    let delete =
+        |number: u64| Command::Delete { key: key(number * 10), precondition: Precondition::None };
+    let model = Model::new((0..300).map(|number| put(number, 1000)).chain((0..30).map(delete)));
+    let mut node = Node::at(&model, 330);
+    let (reader, before) = (node.state.view().blocking(), node.storage.usage().value_table_bytes);
+    node.disk.set_capacity(node.disk.used_bytes() + 2 * TABLE_BYTES);
+    for _ in 0..100 {
+        node.maintain(Retention { full_free_bytes: u64::MAX, ..keep(u64::MAX) }).unwrap();
+    }
+    let usage = node.storage.usage();
+    assert!(usage.is_history_full && usage.value_table_bytes <= before - 30 * 1000, "{usage:?}");
+    assert_eq!(
+        reader.values().load(&key(0), model.0[0].2.get(&key(0)).unwrap()),
+        Err(ReadError::Removed)
+    );
+    node.check(&model).unwrap();
+}
+
+#[test]
+fn an_old_state_of_thousands_of_keys_is_read_in_pages() {
+    let set = |step| {
+        Command::put_all((0..2500).step_by(step).map(|it| (key(it), Value::from(7))).collect())
+    };
+    let model = Model::new([set(1), set(3), set(2), set(1)]);
+    Node::at(&model, 4).check(&model).unwrap();
+}
+
+#[test]
+fn a_closed_storage_changes_no_file() {
+    let model = Model::random(3, 40);
+    let mut node = Node::at(&model, 20);
+    node.storage.close();
+    let calls = node.disk.mutating_call_count();
+    assert!(
+        node.install_from(&Node::at(&model, 40)).is_err()
+            && node.checkpoint().is_err()
+            && node.maintain(keep(0)).is_err()
+    );
+    assert_eq!(node.disk.mutating_call_count(), calls);
+}
+
+#[test]
+fn no_changed_byte_with_a_valid_checksum_causes_a_panic() {
+    for seed in fuzzing::seeds() {
+        for (at, byte) in (1..seed.len()).cartesian_product([0, 255]) {
+            fuzzing::fuzz_tables(&[&seed[..at], &[byte], &seed[at + 1..]].concat());
+        }
+    }
+}

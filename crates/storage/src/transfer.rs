@@ -1,0 +1,284 @@
+//! Copies a snapshot to another node, as one stream: the manifest, the value tables, the history
+//! tables and the checkpoint. The receiver skips the tables whose numbers it has.
+//!
+//! Its own tables are enough for those numbers: an old value that a later state or a later change
+//! has was in the receiver's index too. For the same reason, it takes no history that is older than
+//! its own state: it may have collected those values.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+
+use bitacora_os::{disk, lock};
+use bitacora_state::{Frontier, State};
+use bytes::Bytes;
+
+use crate::directory::{FileKind, FileWriter};
+use crate::manifest::{CheckpointMeta, FileMeta, MANIFEST_MAX_BYTES, Manifest, TableMeta, invalid};
+use crate::snapshot::{Checkpoint, Snapshot};
+use crate::table::Table;
+use crate::version::{TableSet, from_number};
+use crate::{Storage, live_ids};
+
+/// The receiver syncs each file before it responds.
+const CHUNK_FILES_MAX: usize = 32;
+
+impl Snapshot {
+    /// The length of its stream in bytes.
+    pub fn stream_bytes(&self) -> u64 {
+        self.manifest.len() as u64 + self.files().map(|(_, bytes)| bytes).sum::<u64>()
+    }
+
+    /// Tells the streams of one checkpoint apart: each node has other tables.
+    pub fn fingerprint(&self) -> u32 {
+        self.manifest.last_chunk().map_or(0, |crc| u32::from_le_bytes(*crc))
+    }
+
+    /// At most `max_bytes` of the stream; empty only at its end. Unreadable parts of a table are
+    /// zeros, so that one bad sector does not keep a node from joining. Blocks.
+    pub fn read_stream(&self, offset: u64, max_bytes: u64) -> io::Result<Bytes> {
+        let (mut start, end) = (0, offset.saturating_add(max_bytes));
+        let mut overlap = |bytes: u64| {
+            let [from, to] = [offset, end].map(|at| at.saturating_sub(start).min(bytes));
+            start += bytes;
+            (from < to).then(|| (from, to - from))
+        };
+        let to_usize = |number| usize::try_from(number).map_err(io::Error::other);
+        let mut parts = Vec::new();
+        if let Some((from, length)) = overlap(self.manifest.len() as u64) {
+            parts.push(self.manifest.slice(to_usize(from)?..to_usize(from + length)?));
+        }
+        let tables = self.tables.iter().map(Some).chain([None]);
+        let files = self
+            .files()
+            .zip(tables)
+            .filter_map(|((file, bytes), table)| Some((file, overlap(bytes)?, table)));
+        for (file, (from, length), table) in files.take(CHUNK_FILES_MAX) {
+            parts.push(match (self.dir.read(file, from, length), table) {
+                (Ok(bytes), _) => bytes.into(),
+                (Err(error), _) if file.is_removed() => return Err(error),
+                (Err(error), Some(table)) => {
+                    table.report(&error);
+                    vec![0; to_usize(length)?].into()
+                }
+                (Err(error), None) => {
+                    self.checkpoint.report(&error);
+                    return Err(error);
+                }
+            });
+        }
+        Ok(if let [only] = parts.as_slice() { only.clone() } else { parts.concat().into() })
+    }
+}
+
+/// A file that the receiver needs. For the checkpoint, only `meta.file` is set.
+struct Part {
+    offset: u64,
+    kind: FileKind,
+    meta: TableMeta,
+}
+
+/// A snapshot whose stream is arriving. If it is dropped, its files are removed.
+pub struct IncomingSnapshot {
+    storage: Arc<Storage>,
+    total_bytes: u64,
+    /// The tables before this are skipped.
+    own_end: Option<Frontier>,
+    position: u64,
+    manifest: Vec<u8>,
+    /// `None` until the manifest is complete.
+    checkpoint: Option<CheckpointMeta>,
+    parts: VecDeque<Part>,
+    open: Option<FileWriter>,
+    tables: TableSet,
+}
+
+impl IncomingSnapshot {
+    /// For a stream of `total_bytes`. `keeps_tables` is false if this node's state may be wrong.
+    pub fn new(storage: Arc<Storage>, total_bytes: u64, keeps_tables: bool) -> Self {
+        let own_end = keeps_tables.then(|| storage.version().tables.end);
+        let (manifest, checkpoint, parts, open, tables) = Default::default();
+        Self {
+            storage,
+            total_bytes,
+            own_end,
+            position: 0,
+            manifest,
+            checkpoint,
+            parts,
+            open,
+            tables,
+        }
+    }
+
+    /// The offset in the stream that it needs next.
+    pub const fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Takes the bytes from [`Self::position`] on. Returns the snapshot after the last one. Blocks.
+    ///
+    /// # Errors
+    /// `InvalidData` if the stream is not valid. After any error, the transfer must start again.
+    pub fn append(&mut self, chunk: &[u8]) -> io::Result<Option<Snapshot>> {
+        let start = self.position;
+        while let Some(rest) =
+            usize::try_from(self.position - start).ok().and_then(|at| chunk.get(at..))
+            && !rest.is_empty()
+        {
+            if self.checkpoint.is_none() {
+                self.append_to_manifest(rest)?;
+            } else if let Some(snapshot) = self.append_to_file(rest)? {
+                return Ok(Some(snapshot));
+            }
+        }
+        if self.position >= self.total_bytes {
+            return Err(invalid("the snapshot is truncated"));
+        }
+        Ok(None)
+    }
+
+    fn append_to_manifest(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.manifest.extend_from_slice(bytes);
+        self.position += bytes.len() as u64;
+        let Some(length) = self.manifest.first_chunk().map(|it| u32::from_le_bytes(*it) as usize)
+        else {
+            return Ok(());
+        };
+        if length > MANIFEST_MAX_BYTES {
+            return Err(invalid("the manifest is too long"));
+        }
+        let Some(manifest) = self.manifest.get(..length) else { return Ok(()) };
+        self.plan(Manifest::from_bytes(manifest)?, length as u64)?;
+        self.check_space()?;
+        self.position = self.parts.front().map_or(self.total_bytes, |first| first.offset);
+        Ok(())
+    }
+
+    fn plan(&mut self, manifest: Manifest, mut offset: u64) -> io::Result<()> {
+        let checkpoint =
+            manifest.checkpoint.ok_or_else(|| invalid("the snapshot has no checkpoint"))?;
+        // Tables that reach beyond a later snapshot are from a state that has diverged.
+        self.own_end.take_if(|own| {
+            own.value_id > checkpoint.value_id || own.sequence > checkpoint.sequence
+        });
+        let own = self.own_end.unwrap_or_default();
+        let values =
+            manifest.values.into_iter().map(|it| (FileKind::Values, it, it.end > own.value_id));
+        let history =
+            manifest.history.into_iter().map(|it| (FileKind::History, it, it.end > own.sequence));
+        let last = (
+            FileKind::Checkpoint,
+            TableMeta { file: checkpoint.file, ..TableMeta::default() },
+            true,
+        );
+        for (kind, meta, is_needed) in values.chain(history).chain([last]) {
+            self.parts.extend(is_needed.then_some(Part { offset, kind, meta }));
+            offset += meta.file.bytes;
+        }
+        (self.tables.end, self.tables.is_history_full) =
+            (checkpoint.frontier(), manifest.is_history_full);
+        self.checkpoint = Some(checkpoint);
+        if offset == self.total_bytes {
+            Ok(())
+        } else {
+            Err(invalid("the snapshot has a wrong length"))
+        }
+    }
+
+    /// Leaves out the oldest history tables that do not fit. If the rest does not fit either, this
+    /// node prunes its own history for the next attempt.
+    fn check_space(&mut self) -> io::Result<()> {
+        let dir = &self.storage.dir;
+        // An earlier attempt may have left files.
+        dir.sweep(None)?;
+        let free = dir.disk.space(&dir.path).map_or(u64::MAX, |space| space.free);
+        let mut needed: u64 = self.parts.iter().map(|part| part.meta.file.bytes).sum();
+        self.parts.retain(|part| {
+            let is_surplus = part.kind == FileKind::History && needed > free / 8 * 7;
+            needed -= if is_surplus { part.meta.file.bytes } else { 0 };
+            self.tables.is_history_full |= is_surplus;
+            !is_surplus
+        });
+        lock(&self.storage.current).wanted_bytes = if needed > free { needed } else { 0 };
+        if needed > free { Err(disk::no_space_error(needed, free)) } else { Ok(()) }
+    }
+
+    fn append_to_file(&mut self, bytes: &[u8]) -> io::Result<Option<Snapshot>> {
+        let Part { kind, meta, .. } =
+            *self.parts.front().ok_or_else(|| invalid("the snapshot is complete"))?;
+        let dir = &self.storage.dir;
+        let mut out = self.open.take().map_or_else(|| dir.create(kind, meta.file.bytes), Ok)?;
+        let lacking = usize::try_from(meta.file.bytes - out.meta.bytes).unwrap_or(usize::MAX);
+        out.append(bytes.get(..lacking).unwrap_or(bytes))?;
+        if bytes.len() < lacking {
+            (self.position, self.open) = (self.position + bytes.len() as u64, Some(out));
+            return Ok(None);
+        }
+        let (name, written) = out.finish()?;
+        let file = FileMeta { number: written.number, ..meta.file };
+        self.parts.pop_front();
+        self.position = self.parts.front().map_or(self.total_bytes, |next| next.offset);
+        let tables = match kind {
+            FileKind::Values => &mut self.tables.values,
+            FileKind::History => &mut self.tables.history,
+            FileKind::Checkpoint => {
+                let checkpoint = Checkpoint::new(
+                    name,
+                    CheckpointMeta { file, ..self.checkpoint.clone().unwrap_or_default() },
+                );
+                let snapshot = Snapshot::new(dir, checkpoint, std::mem::take(&mut self.tables));
+                return Ok(Some(Snapshot { is_partial: self.own_end.is_some(), ..snapshot }));
+            }
+        };
+        let table = Table::new(dir, name, &TableMeta { file, ..meta });
+        if written.crc != file.crc {
+            table.report(&invalid("it has arrived with a wrong checksum"));
+        }
+        tables.push(table);
+        Ok(None)
+    }
+}
+
+impl Storage {
+    /// Commits a received snapshot, and attaches its decoded state. Without that state, the node must
+    /// restart. Blocks.
+    pub fn install(&self, snapshot: &Snapshot, state: Option<&mut State>) -> io::Result<()> {
+        let live = state.as_ref().map(|state| live_ids(state.current()));
+        let (_flushing, mut writer) = (lock(&self.flushing), lock(&self.writer));
+        let own =
+            if snapshot.is_partial { self.version().tables.clone() } else { TableSet::default() };
+        let joined = self.join(own, &snapshot.tables);
+        self.commit(&mut writer, snapshot.checkpoint.clone(), |tables| tables.clone_from(&joined))?;
+        writer.live = live;
+        // It has the values of the old index.
+        self.dir.cache.clear();
+        if let Some(state) = state {
+            self.attach(state);
+        }
+        Ok(())
+    }
+
+    /// This node's tables, and the parts of the received ones that follow them.
+    fn join(&self, mut own: TableSet, received: &TableSet) -> TableSet {
+        let end = own.end;
+        let clip = |table: &Arc<Table>, start: u64, start_index: u64| {
+            let mut meta = TableMeta {
+                start: table.meta.start.max(start),
+                is_damaged: table.is_damaged(),
+                ..table.meta
+            };
+            meta.history.start_index = meta.history.start_index.max(start_index);
+            Table::new(&self.dir, table.file.clone(), &meta)
+        };
+        let history = from_number(&received.history, end.sequence);
+        if history.first().map_or(received.end.sequence, |first| first.meta.start) > end.sequence {
+            (own.history, own.is_history_full) = (Vec::new(), received.is_history_full);
+        }
+        own.history.extend(history.iter().map(|table| clip(table, end.sequence, end.index.get())));
+        own.values.extend(
+            from_number(&received.values, end.value_id).iter().map(|it| clip(it, end.value_id, 0)),
+        );
+        TableSet { end: received.end, ..own }
+    }
+}

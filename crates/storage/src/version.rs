@@ -1,0 +1,142 @@
+//! A version: the tables at one moment, from which views of the state read.
+
+use std::fmt;
+use std::iter::once;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bitacora_os::lock;
+use bitacora_state::{
+    Frontier, HistorySpan, KeyChange, LargeValue, ReadError, Records, Sequence, Tables,
+};
+use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, ValueRef};
+use itertools::Itertools;
+
+use crate::directory::{Directory, FileKind};
+use crate::manifest::{TableMeta, invalid};
+use crate::records::decode_value;
+use crate::table::Table;
+
+/// Tables in the order of their spans.
+#[derive(Clone, Default)]
+pub(crate) struct TableSet {
+    pub(crate) values: Vec<Arc<Table>>,
+    pub(crate) history: Vec<Arc<Table>>,
+    pub(crate) end: Frontier,
+    pub(crate) is_history_full: bool,
+}
+
+/// The tables that end after this number.
+pub(crate) fn from_number(tables: &[Arc<Table>], number: u64) -> &[Arc<Table>] {
+    tables.split_at(tables.partition_point(|table| table.meta.end <= number)).1
+}
+
+/// The table whose span has this number.
+pub(crate) fn find(tables: &[Arc<Table>], number: u64) -> Result<&Table, ReadError> {
+    let found = from_number(tables, number).first().filter(|table| table.meta.start <= number);
+    found.map(|table| &**table).ok_or(ReadError::Removed)
+}
+
+impl TableSet {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Arc<Table>> {
+        self.values.iter().chain(&self.history)
+    }
+
+    pub(crate) fn contains(&self, table: &Arc<Table>) -> bool {
+        self.iter().any(|it| Arc::ptr_eq(it, table))
+    }
+
+    pub(crate) fn history_bytes(&self) -> u64 {
+        self.history.iter().map(|table| table.meta.history_bytes()).sum()
+    }
+
+    /// The tables of an earlier state, at which a flush has ended.
+    pub(crate) fn up_to(mut self, end: Frontier) -> Self {
+        self.values.retain(|table| table.meta.start < end.value_id);
+        self.history.retain(|table| table.meta.start < end.sequence);
+        Self { end, ..self }
+    }
+
+    /// Replaces the tables of one kind that are within `span`.
+    pub(crate) fn replace(&mut self, kind: FileKind, span: &Range<u64>, new: Option<&Arc<Table>>) {
+        let tables = if kind == FileKind::History { &mut self.history } else { &mut self.values };
+        let [start, end] = [span.start, span.end]
+            .map(|number| tables.partition_point(|it| it.meta.start < number));
+        tables.splice(start..end, new.cloned());
+    }
+}
+
+pub(crate) struct Version {
+    dir: Arc<Directory>,
+    pub(crate) tables: TableSet,
+    spans: Vec<HistorySpan>,
+}
+
+impl Version {
+    pub(crate) fn new(dir: &Arc<Directory>, tables: TableSet) -> Arc<Self> {
+        let span = |TableMeta { start, end, history, .. }| HistorySpan {
+            sequences: start..end,
+            indexes: Index::new(history.start_index)..Index::new(history.end_index),
+            first_unix_ms: history.first_unix_ms,
+            last_unix_ms: history.last_unix_ms,
+        };
+        let spans = tables.history.iter().map(|table| span(table.meta)).collect();
+        Arc::new(Self { dir: dir.clone(), tables, spans })
+    }
+}
+
+impl fmt::Debug for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Version").field(&self.tables.end).finish()
+    }
+}
+
+impl Tables for Version {
+    fn frontier(&self) -> Frontier {
+        self.tables.end
+    }
+
+    fn history(&self) -> &[HistorySpan] {
+        &self.spans
+    }
+
+    fn is_damaged(&self, ids: Range<u64>) -> bool {
+        let tables = from_number(&self.tables.values, ids.start).iter();
+        tables.take_while(|table| table.meta.start < ids.end).any(|table| table.is_damaged())
+    }
+
+    fn cached_value(&self, id: u64) -> Option<KeyEntry> {
+        Some(self.dir.cache.value(id)?.entry)
+    }
+
+    fn read_value(&self, value: ValueRef, metadata: KeyMetadata) -> Result<KeyEntry, ReadError> {
+        let (ValueRef { id, hash, .. }, table) = (value, find(&self.tables.values, value.id)?);
+        self.dir.value_reads.fetch_add(1, Ordering::Relaxed);
+        let found = decode_value(&table.get(id)?)
+            .filter(|it| it.as_bytes().len() == value.value_len as usize);
+        let found = found.map(|found| LargeValue { hash, entry: KeyEntry::new(found, metadata) });
+        let Some(found) = found.filter(LargeValue::is_intact) else {
+            let error = table.report(&invalid(format_args!("value {id} has a wrong hash")));
+            lock(&table.damage).get_or_insert_default().insert(id);
+            self.dir.cache.remove_value(id);
+            return Err(error);
+        };
+        self.dir.cache.insert_value(id, found.clone());
+        Ok(found.entry)
+    }
+
+    fn changes(&self, from: Sequence) -> Records<'_, KeyChange> {
+        flatten(find(&self.tables.history, from).map(|table| table.changes(from)))
+    }
+
+    fn changed_keys(&self, from: Sequence, first_key: &[u8]) -> Records<'_, (Key, Vec<Sequence>)> {
+        flatten(find(&self.tables.history, from).map(|table| table.changed_keys(from, first_key)))
+    }
+}
+
+fn flatten<'a, T: 'a>(
+    records: Result<impl Iterator<Item = Result<T, ReadError>> + 'a, ReadError>,
+) -> Records<'a, T> {
+    Box::new(once(records).flatten_ok().map(Result::flatten))
+}

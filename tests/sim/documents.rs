@@ -1,0 +1,65 @@
+//! The workload of large values. Each write compares the old value and returns another key, so
+//! applying it reads from tables on every node. Reads at old indexes must return what was written.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::http::Request;
+use bytes::Bytes;
+use rand::distr::{Alphanumeric, SampleString};
+use rand::prelude::*;
+use serde_json::json;
+
+use crate::client::ClientContext;
+use crate::host::derive_seed;
+
+/// No other client changes these keys.
+pub const PREFIX: &str = "doc-";
+
+/// Some keys change rarely, so that old tables keep some of their values.
+fn any_key(random: &mut StdRng) -> String {
+    format!("{PREFIX}{}", random.random_range(0..6) * random.random_range(1..6))
+}
+
+/// Writes and reads until the clients must stop.
+pub async fn run(clients: ClientContext) {
+    let mut random = StdRng::seed_from_u64(derive_seed(clients.plan.seed, 0x0064_6f63));
+    let (mut current, mut written) = (BTreeMap::<String, String>::new(), Vec::new());
+    let report = |text| clients.violations.lock().unwrap().push(text);
+    while *clients.running.borrow() {
+        tokio::time::sleep(Duration::from_millis(random.random_range(0..400))).await;
+        let (key, other, length) =
+            (any_key(&mut random), any_key(&mut random), random.random_range(250..400));
+        let value = Alphanumeric.sample_string(&mut random, length);
+        let unchanged =
+            Vec::from_iter(current.get(&key).map(|old| json!({"key": key, "value": old})));
+        let then = json!([{"op": "get", "key": other}, {"key": key, "value": value}]);
+        let body = json!({"if": unchanged, "then": then}).to_string();
+        let request = Request::post("/v1/txn?timeout=900ms")
+            .header("idempotency-key", format!("{PREFIX}{}", written.len()));
+        let (status, body) =
+            clients.send_with_retry(&mut random, &request.body(body.into()).unwrap()).await;
+        if body["succeeded"] != true
+            || current.get(&other).is_some_and(|it| !body.to_string().contains(it))
+        {
+            return report(format!("documents: the write of {key} got {status} {body}"));
+        }
+        current.insert(key.clone(), value.clone());
+        written.push((key, body["index"].as_u64().unwrap(), value));
+
+        let (key, index, value) =
+            written[written.len().saturating_sub(100)..].choose(&mut random).unwrap();
+        let request = Request::get(format!("/v1/kv/{key}?at={index}&timeout=200ms"))
+            .body(Bytes::new())
+            .unwrap();
+        match clients.send_once(random.random_range(0..clients.plan.nodes()), request).await {
+            Some(it) if it.status == 200 && it.body == *value => {
+                clients.net.count("old_documents_read")
+            }
+            Some(it) if matches!(it.status, 200 | 404 | 500) => {
+                report(format!("documents: {key} at {index} is {it:?}"))
+            }
+            _ => {}
+        }
+    }
+}

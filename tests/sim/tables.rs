@@ -1,0 +1,110 @@
+//! Damages tables, and checks that the tables on disk have all that their checkpoint needs.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bitacora_os::Os;
+use bitacora_os::disk::Disk;
+use bitacora_os::random::Random;
+use bitacora_state::command::txn::KeyRange;
+use bitacora_state::{Load, ReadError, StateView};
+use bitacora_storage::Storage;
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+use tokio::time::Instant;
+
+use crate::run::Simulation;
+
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
+
+fn read_values(view: &StateView) -> Result<(), ReadError> {
+    view.iter().try_for_each(|(key, entry)| view.values().load(key, entry).map(drop))
+}
+
+/// Garbage collection is most likely to be wrong about the oldest changes.
+fn read_oldest_changes(view: &StateView) -> Result<(), ReadError> {
+    let (changes, _) =
+        view.changes(view.history_start(), &KeyRange::all(), usize::MAX, usize::MAX)?;
+    changes.load(view.values()).map(drop)
+}
+
+impl Simulation {
+    /// Flips a bit in one of the newest tables. Only one is damaged at a time, so that a copy remains.
+    pub fn damage_table(&mut self, at: usize) -> bool {
+        if self
+            .damaged_table
+            .take_if(|(at, path)| self.hosts[*at].disk.metadata(path).is_err())
+            .is_some()
+        {
+            self.net.count("damaged_tables_replaced");
+        }
+        if self.damaged_table.is_some()
+            || self.lost_disk.is_some()
+            || self.stable_voters().len() < 3
+        {
+            return false;
+        }
+        let kind = ["values", "values", "history"].choose(&mut self.random).unwrap();
+        let mut files = self.hosts[at].disk.file_lengths();
+        files.retain(|(path, length)| {
+            *length > 0
+                && path.starts_with("/data/state")
+                && path.extension().is_some_and(|it| it == *kind)
+        });
+        let Some((path, length)) = files[files.len().saturating_sub(5)..].choose(&mut self.random)
+        else {
+            return false;
+        };
+        self.hosts[at].disk.flip_bits(path, self.random.random_range(0..*length), 1).unwrap();
+        self.net.record_event(&format!("{at} damaged: {path:?}"));
+        self.damaged_table = Some((at, path.clone()));
+        true
+    }
+
+    /// Runs before a start, because a repair would hide a missing file afterwards.
+    pub fn check_durable_tables(&mut self, at: usize) {
+        let (host, dir) = (&self.hosts[at], Path::new("/data"));
+        let os = Os {
+            clock: host.clock(),
+            disk: Arc::new(host.disk.clone()),
+            random: Random::from_seed(0),
+        };
+        let is_quarantining = os.disk.metadata(&dir.join("return")).is_ok();
+        // The start itself reports a corrupt manifest or checkpoint.
+        let Some(storage) = Storage::open(&os, dir, 0).ok().filter(|_| !is_quarantining) else {
+            return;
+        };
+        let (Ok(state), Some(snapshot)) = (storage.load(), storage.snapshot()) else { return };
+        if let Some((path, ..)) =
+            snapshot.verify_tables().find(|it| os.disk.metadata(it.0).is_err())
+        {
+            self.report_violation(format!("the manifest of {at} names a removed file: {path:?}"));
+        }
+        let view = state.view().blocking();
+        if read_values(&view).and_then(|()| read_oldest_changes(&view)) == Err(ReadError::Removed) {
+            self.report_violation(format!("{at} has collected a value that it needs"));
+        }
+    }
+
+    /// Reads all values on all members, until none is damaged.
+    pub async fn wait_for_repairs(&mut self) {
+        let deadline = Instant::now() + REPAIR_TIMEOUT;
+        loop {
+            let members = self.converged_members().unwrap_or_default();
+            let views = self.views(&members);
+            for consensus in members.iter().filter_map(|at| self.consensus(*at)) {
+                // The cache would hide damage.
+                consensus.raft.storage().set_cache_bytes(0);
+            }
+            let read = views.iter().try_for_each(read_values);
+            if !views.is_empty() && read.is_ok() {
+                return;
+            }
+            if Instant::now() > deadline {
+                return self.report_violation(format!("a value was not repaired: {read:?}"));
+            }
+            self.tick().await;
+        }
+    }
+}
