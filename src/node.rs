@@ -238,6 +238,13 @@ impl Node {
                 tracing::warn!(event = "log_damaged", error, "the node restarts from its snapshot");
                 Ok(ExitReason::Restart)
             }
+            None if raft.has_unloaded_snapshot() && raft.blocked_apply().is_some() => {
+                tracing::warn!(
+                    event = "apply_skipped",
+                    "the node restarts from the leader's snapshot"
+                );
+                Ok(ExitReason::Restart)
+            }
             None if raft.has_unloaded_snapshot() => {
                 Ok(restart_for_memory("the leader's snapshot does not fit beside the old state"))
             }

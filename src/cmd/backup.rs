@@ -223,7 +223,12 @@ impl Source {
         };
         match self {
             Self::Node(mut download) => {
-                while let Some(chunk) = download.next_chunk().await? {
+                let advise = |_: &_| {
+                    output::print_stderr(
+                        "bitacora: the backup is incomplete. If the node still runs, its log says why",
+                    );
+                };
+                while let Some(chunk) = download.next_chunk().await.inspect_err(advise)? {
                     write(chunk)?;
                 }
             }

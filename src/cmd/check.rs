@@ -26,7 +26,9 @@ pub const CORRUPTION_ADVICE: &str = "Do not delete or edit anything in the data 
                                      data. If it does not know them, add --join with the URL of \
                                      one. If a majority is corrupt, start all nodes and run \
                                      `bitacora doctor`. Never start a node from quarantined data. \
-                                     A node without other members needs a backup.";
+                                     A node without other members needs a backup, unless only \
+                                     tables are damaged: it then serves its other keys \
+                                     (docs/runbooks/BitacoraDataDamaged.md).";
 
 /// `bitacora check`.
 #[derive(Debug, clap::Args)]

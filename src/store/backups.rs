@@ -29,7 +29,7 @@ const SUFFIX: &str = ".bitacora";
 const BACKUP_TIMEOUT: Duration = Duration::from_mins(30);
 /// What to do if a backup that was just taken is not valid.
 pub const CORRUPT_BACKUP_ADVICE: &str = "The memory or the disk of this node may be faulty: take a \
-                                         backup from another node, and restart this one";
+                                         backup from another node, and run bitacora doctor";
 
 impl Store {
     /// Why the last scheduled backup has failed, if this node leads.

@@ -74,6 +74,8 @@ impl Clock for SimClock {
 #[derive(Default)]
 pub struct NodeInternals {
     pub consensus: Option<Consensus>,
+    /// Whether `consensus` is new since the last check: the node may restart within its process.
+    pub has_restarted: bool,
     pub log: Option<bitacora_wal::Handle>,
     /// See [`WalDisk::synced_term`].
     pub synced_term: Arc<AtomicU64>,
@@ -290,7 +292,8 @@ impl Environment for SimEnvironment {
     }
 
     fn observe_consensus(&self, consensus: &Consensus) {
-        self.internals.lock().unwrap().consensus = Some(consensus.clone());
+        let mut internals = self.internals.lock().unwrap();
+        (internals.consensus, internals.has_restarted) = (Some(consensus.clone()), true);
     }
 }
 

@@ -281,6 +281,10 @@ impl State {
         {
             (record.term, record.applied, record.committed) = (0, None, None);
         }
+        // A replay ends early at a damaged value, or on a full disk.
+        if std::mem::take(&mut internals.lock().unwrap().has_restarted) {
+            (record.applied, record.committed) = (None, None);
+        }
         let before = (record.term, record.committed, record.applied);
         (record.term, record.committed, record.applied) = (term, committed, applied);
         record.update_high_water_mark();

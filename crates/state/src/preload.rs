@@ -7,7 +7,7 @@ use crate::command::Command;
 use crate::command::txn::{Condition, KeyRange, Operand, Txn, TxnOp};
 use crate::kv::StateView;
 use crate::tables::ReadError;
-use crate::txn::COMPARED_MAX;
+use crate::txn::{COMPARED_MAX, TxnAbort};
 
 /// More keys or bytes need a blocking view, even if they are cached.
 const KEYS_MAX: usize = 256;
@@ -29,6 +29,18 @@ fn value_reads(txn: &Txn) -> Vec<ValueRead<'_>> {
 }
 
 impl StateView {
+    /// The deletes of a transaction move other keys into its lists.
+    fn preload_lists(&self, command: &Command, txn: &Txn) -> Result<(), ReadError> {
+        if self.apply_cost(command, KEYS_MAX as u64) == KEYS_MAX as u64 {
+            self.values.disk()?;
+        }
+        if let Err(TxnAbort::Unreadable(error)) = self.dry_run_txn(txn) {
+            Err(error)
+        } else {
+            Ok(())
+        }
+    }
+
     /// Checks that the values which a command may read are readable, and caches them.
     pub fn preload(&self, command: &Command) -> Result<(), ReadError> {
         let (Command::Txn(txn), Some(tables)) = (command.without_write_id(), &self.values.tables)
@@ -53,14 +65,18 @@ impl StateView {
                 load(found, *condition)?;
             }
         }
+        if reads
+            .iter()
+            .any(|(keys, _, condition)| condition.is_none() && keys.single_key().is_none())
+        {
+            self.preload_lists(command, txn)?;
+        }
         if reads.is_empty() || !tables.is_damaged(0..u64::MAX) {
             return Ok(());
         }
         self.values.disk()?;
         // Without limits, because deletes may move any key of a range into a list.
-        let is_suspect = |(_, entry): &(&Key, &IndexEntry)| {
-            entry.reference().is_some_and(|it| tables.is_damaged(it.id..it.id + 1))
-        };
+        let is_suspect = |(_, entry): &(&Key, &IndexEntry)| self.values.is_suspect(entry);
         reads.iter().try_for_each(|(keys, _, condition)| {
             self.range(keys).filter(is_suspect).try_for_each(|it| load(it, *condition))
         })

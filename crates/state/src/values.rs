@@ -116,6 +116,19 @@ impl Values {
         self.unflushed.get(usize::try_from(id.checked_sub(self.first_id)?).ok()?)
     }
 
+    /// The memory of the values that are not in a table yet.
+    pub const fn unflushed_bytes(&self) -> u64 {
+        self.unflushed_bytes
+    }
+
+    /// Whether the value of this entry is in a table that is known to be damaged.
+    pub fn is_suspect(&self, entry: &IndexEntry) -> bool {
+        entry
+            .reference()
+            .zip(self.tables.as_ref())
+            .is_some_and(|(it, tables)| tables.is_damaged(it.id..it.id + 1))
+    }
+
     /// The same values. They read from disk only if `may_block`.
     #[must_use]
     pub fn with_blocking(self, may_block: bool) -> Self {

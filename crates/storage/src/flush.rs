@@ -43,7 +43,7 @@ impl Storage {
         if end <= start {
             return Ok(());
         }
-        disk::check_free_space(&*self.dir.disk, &self.dir.path, view.unflushed_bytes())?;
+        let keeps_history = self.has_space_for_history(view)?;
         let mut values = Import::new(self, start.value_id, 2 * self.table_bytes);
         for id in start.value_id..end.value_id {
             let value = view.values().unflushed(id).filter(|value| value.is_intact());
@@ -53,16 +53,34 @@ impl Storage {
         }
         let values = values.into_tables()?;
         let changes: Vec<_> = view.unflushed_changes(start.sequence).collect();
-        let history = (!changes.is_empty())
+        let history = (keeps_history && !changes.is_empty())
             .then(|| write_history(&self.dir, (start.sequence, start.index), &changes));
         let (history, replaced) = history.transpose()?.unzip();
         self.update_cache(view, start, &replaced.unwrap_or_default());
+        // A repair must not put a history table back.
+        let _writer = (!keeps_history).then(|| lock(&self.writer));
         self.edit(|tables| {
+            if !keeps_history {
+                (tables.history, tables.is_history_full) = (Vec::new(), true);
+            }
             tables.values.extend(values);
             tables.history.extend(history);
             tables.end = end;
         });
         Ok(())
+    }
+
+    /// False if only the values fit, and nothing is left to prune. Otherwise the changes of a large
+    /// delete would block the checkpoint that frees its space.
+    fn has_space_for_history(&self, view: &StateView) -> io::Result<bool> {
+        let check = |bytes| disk::check_free_space(&*self.dir.disk, &self.dir.path, bytes);
+        let is_pruned = self.snapshot().is_none_or(|it| it.tables.history.is_empty());
+        match check(view.unflushed_bytes()) {
+            Err(error) if is_pruned && disk::is_full(&error) => {
+                check(view.values().unflushed_bytes()).map(|()| false)
+            }
+            checked => checked.map(|()| true),
+        }
     }
 
     /// Values that were just written are likely to be read, and replaced ones are not.

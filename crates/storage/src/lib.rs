@@ -40,6 +40,7 @@ use bitacora_os::clock::Clock;
 use bitacora_os::{Os, lock};
 use bitacora_state::snapshot::{Form, encoded_len};
 use bitacora_state::{State, StateView};
+use bitacora_types::Index;
 use bytes::Bytes;
 use roaring::RoaringTreemap;
 
@@ -76,8 +77,8 @@ struct Current {
     durable: Option<Arc<Snapshot>>,
     /// The state of the next checkpoint, until it is flushed.
     cut: Option<StateView>,
-    /// What a snapshot that did not fit would have needed, until the next checkpoint.
-    wanted_bytes: u64,
+    /// For a snapshot that did not fit: the bytes that it needs, and the index after its last entry.
+    wanted: Option<(u64, u64)>,
 }
 
 /// Sizes and counts for operators.
@@ -112,7 +113,7 @@ impl Storage {
         let durable = Snapshot::open(&dir)?.map(Arc::new);
         let version =
             Version::new(&dir, durable.as_ref().map(|it| it.tables.clone()).unwrap_or_default());
-        let current = Mutex::new(Current { version, durable, cut: None, wanted_bytes: 0 });
+        let current = Mutex::new(Current { version, durable, cut: None, wanted: None });
         let (flushing, writer) = Default::default();
         Ok(Self { dir, clock: os.clock.clone(), table_bytes, flushing, writer, current })
     }
@@ -129,8 +130,14 @@ impl Storage {
         Ok(state)
     }
 
-    /// Removes the files that the manifest does not name, and allows writes. Blocks.
+    /// Removes the files that the manifest does not name, reports missing tables, and allows writes.
+    /// Blocks.
     pub fn recover(&self) -> io::Result<()> {
+        for table in self.version().tables.iter() {
+            if let Err(error) = self.dir.open(&table.file) {
+                table.report(&error);
+            }
+        }
         self.dir.recover()
     }
 
@@ -160,6 +167,11 @@ impl Storage {
         let checkpoint = encoded_len(view, &[], Form::Checkpoint);
         let rewrite = self.version().tables.values.iter().map(|it| it.meta.file.bytes).max();
         checkpoint + view.unflushed_bytes() + rewrite.unwrap_or_default()
+    }
+
+    /// The free space for a snapshot that did not fit, unless the state has caught up without it.
+    pub fn wanted_bytes(&self, next: Index) -> Option<u64> {
+        lock(&self.current).wanted.filter(|(_, end)| next.get() < *end).map(|(bytes, _)| bytes)
     }
 
     /// Takes time for each table.
@@ -195,7 +207,7 @@ impl Storage {
             }
             let snapshot = self.commit(&mut writer, checkpoint, |_| {})?;
             writer.live = Some(live);
-            lock(&self.current).wanted_bytes = 0;
+            lock(&self.current).wanted = None;
             Ok(snapshot)
         })
     }

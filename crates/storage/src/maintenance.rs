@@ -138,7 +138,7 @@ impl Storage {
     pub fn maintain(&self, retention: &Retention) -> io::Result<bool> {
         let free_bytes =
             || self.dir.disk.space(&self.dir.path).map_or(u64::MAX, |space| space.free);
-        let wanted_bytes = lock(&self.current).wanted_bytes;
+        let wanted_bytes = lock(&self.current).wanted.map_or(0, |(bytes, _)| bytes);
         let full_bytes = retention.full_free_bytes.max(wanted_bytes);
         let overdue = self.clock.monotonic().checked_sub(READER_GRACE);
         self.dir.sweep(overdue.filter(|_| free_bytes() < full_bytes))?;

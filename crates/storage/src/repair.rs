@@ -59,7 +59,10 @@ pub struct Repair {
     table: Arc<Table>,
     records: BTreeMap<u64, Bytes>,
     missing: RoaringTreemap,
-    /// Whether it has a record that the table cannot give.
+    /// The records without which the table stays, because a later read of it may succeed. The
+    /// others are values that only this node's history may still need.
+    required: RoaringTreemap,
+    /// Whether another node has given a record.
     has_gained: bool,
 }
 
@@ -154,9 +157,14 @@ impl Storage {
     pub fn start_repair(&self, file_number: u64) -> Option<Repair> {
         let table = self.version().tables.iter().find(|it| it.file.number == file_number)?.clone();
         let wrong = lock(&table.damage).clone()?;
-        let missing = self.needed_numbers(&table);
-        let mut repair =
-            Repair { table: table.clone(), records: BTreeMap::new(), missing, has_gained: false };
+        let (missing, required) = self.needed_numbers(&table);
+        let mut repair = Repair {
+            table: table.clone(),
+            records: BTreeMap::new(),
+            missing,
+            required,
+            has_gained: false,
+        };
         for (number, record) in table.numbered(table.meta.start).flatten() {
             if table.meta.span().contains(&number) && !wrong.contains(number) {
                 repair.insert(number, record);
@@ -164,23 +172,25 @@ impl Storage {
         }
         if !repair.is_history() {
             for id in repair.missing.clone() {
-                let cached = self.dir.cache.value(id).as_ref().and_then(intact_record);
-                repair.has_gained |= cached.is_some_and(|record| repair.insert(id, record));
+                if let Some(record) = self.dir.cache.value(id).as_ref().and_then(intact_record) {
+                    repair.insert(id, record);
+                }
             }
         }
         Some(repair)
     }
 
-    fn needed_numbers(&self, table: &Table) -> RoaringTreemap {
+    /// The records that may be needed, and those that are required.
+    fn needed_numbers(&self, table: &Table) -> (RoaringTreemap, RoaringTreemap) {
         let (writer, span) = (lock(&self.writer), table.meta.span());
+        let all: RoaringTreemap = span.clone().collect();
         let is_covered = |end| table.file.kind == FileKind::Values && span.end <= end;
         let Some(durable) = self.snapshot().filter(|it| is_covered(it.tables.end.value_id)) else {
-            return span.collect();
+            return (all.clone(), all);
         };
-        let (mut needed, _) = writer.needed_ids(&durable.tables);
-        needed.remove_range(..span.start);
-        needed.remove_range(span.end..);
-        needed
+        let (needed, unknown_end) = writer.needed_ids(&durable.tables);
+        let required = writer.live.as_ref().unwrap_or(&all) & &all;
+        (if span.start < unknown_end { all } else { all & needed }, required)
     }
 
     /// Replaces the table if that makes more records readable. Returns whether it is complete now.
@@ -188,7 +198,8 @@ impl Storage {
     pub fn finish_repair(&self, repair: &Repair) -> io::Result<bool> {
         let (old, is_complete) = (&repair.table, repair.missing.is_empty());
         let writer = &mut lock(&self.writer);
-        let is_better = is_complete || (repair.has_gained && !repair.is_history());
+        let is_better =
+            is_complete || (repair.has_gained && repair.missing.is_disjoint(&repair.required));
         if !is_better || !self.version().tables.contains(old) {
             return Ok(false);
         }

@@ -409,6 +409,73 @@ fn values_stay_while_it_is_unknown_which_ones_the_history_needs() {
 }
 
 #[test]
+fn a_repair_keeps_a_table_that_is_unreadable_for_a_while() {
+    let model = Model::new([put(0, 5000), put(1, 5000)]);
+    let mut node = Node::at(&model, 2);
+    let (view, (path, length)) = (node.state.view().blocking(), node.files("values").remove(0));
+    // The cache and the peer have only the first value.
+    view.values().load(&key(0), view.get(&key(0)).unwrap()).unwrap();
+    for peers in [&[][..], &[&Node::at(&model, 1)]] {
+        let flip = |disk: &MemDisk| {
+            [100, 6000, length - 1].map(|at| disk.flip_bits(&path, at, 1).unwrap())
+        };
+        flip(&node.disk);
+        node.scrub_and_repair(peers).unwrap();
+        flip(&node.disk);
+        node = node.restarted();
+        node.restarted().check(&model).unwrap();
+    }
+}
+
+#[test]
+fn missing_tables_are_found_at_a_start_and_values_wait_for_the_repair_of_their_history() {
+    let model = Model::new((0..30).map(|_| put(0, 5000)));
+    let node = Node::at(&model, 30);
+    node.files("history")
+        .iter()
+        .chain(&node.files("values")[..1])
+        .for_each(|(path, _)| node.disk.erase(path));
+    let mut node = node.restarted();
+    assert!(node.storage.usage().damaged_tables > 1);
+    node.scrub_and_repair(&[]).unwrap();
+    node.scrub_and_repair(&[&Node::at(&model, 30)]).unwrap();
+    node.check(&model).unwrap();
+}
+
+#[test]
+fn a_list_after_a_delete_finds_damage_before_it_is_proposed() {
+    let node = Node::at(&Model::new([put(0, 5000), put(1, 5000)]), 2);
+    node.disk.flip_bits(&node.files("values")[0].0, 6000, 1).unwrap();
+    let pop = vec![
+        TxnOp::Delete { keys: (&key(0)).into() },
+        TxnOp::List { keys: KeyRange::all(), limit: 1 },
+    ];
+    assert!(node.state.view().blocking().preload(&Command::Txn(pop.into())).is_err());
+}
+
+#[test]
+fn a_delete_whose_changes_do_not_fit_frees_the_disk() {
+    let delete = Command::Txn(vec![TxnOp::Delete { keys: KeyRange::all() }].into());
+    let model = Model::new((0..300).map(|number| put(number, 200)).chain([delete, put(0, 300)]));
+    let mut node = Node::at(&model, 200);
+    node.maintain(keep(0)).and_then(|()| node.apply(&model, 300)).unwrap();
+    node.disk.set_capacity(node.disk.used_bytes() + TABLE_BYTES);
+    node.apply(&model, 302).and_then(|()| node.checkpoint()).unwrap();
+    node.restarted().check(&model).unwrap();
+    assert!(node.disk.used_bytes() < TABLE_BYTES);
+}
+
+#[test]
+fn a_snapshot_that_does_not_fit_is_reported_until_the_node_has_caught_up() {
+    let model = Model::new((0..20).map(|number| put(number, 5000)));
+    let mut node = Node::at(&model, 1);
+    node.disk.set_capacity(50_000);
+    node.install_from(&Node::at(&model, 20)).unwrap_err();
+    assert!(node.storage.wanted_bytes(Index::new(19)) > Some(95_000));
+    assert_eq!(node.storage.wanted_bytes(Index::new(20)), None);
+}
+
+#[test]
 fn a_follower_gets_only_the_tables_that_it_lacks() {
     let model = Model::new((0..100).map(|number| put(number, 3000)));
     let (leader, mut follower) = (Node::at(&model, 100), Node::at(&model, 90));

@@ -200,8 +200,18 @@ impl IncomingSnapshot {
             self.tables.is_history_full |= is_surplus;
             !is_surplus
         });
-        lock(&self.storage.current).wanted_bytes = if needed > free { needed } else { 0 };
-        if needed > free { Err(disk::no_space_error(needed, free)) } else { Ok(()) }
+        let wanted =
+            self.checkpoint.as_ref().filter(|_| needed > free).map(|it| (needed, it.next_index));
+        let before = std::mem::replace(&mut lock(&self.storage.current).wanted, wanted);
+        if before.is_none() && wanted.is_some() {
+            tracing::error!(
+                event = "snapshot_refused",
+                needed_bytes = needed,
+                free_bytes = free,
+                "the leader's snapshot does not fit on this disk; run bitacora doctor"
+            );
+        }
+        wanted.map_or(Ok(()), |_| Err(disk::no_space_error(needed, free)))
     }
 
     fn append_to_file(&mut self, bytes: &[u8]) -> io::Result<Option<Snapshot>> {

@@ -364,8 +364,8 @@ fn disk_full(_: &MemberReport, report: &Report) -> CheckResult {
         Severity::Critical.finding(
             "disk_full",
             format!("the disk is full: the node accepts no writes, and {free_mib} MiB are free"),
-            "free space on the disk, but do not delete anything inside the data directory; the \
-             node then resumes automatically",
+            "delete keys or free space on the disk, but do not delete anything inside the data \
+             directory; the node then resumes automatically",
         )
     })
 }
@@ -431,21 +431,24 @@ fn damaged_data(_: &MemberReport, report: &Report) -> CheckResult {
 }
 
 fn apply_blocked(_: &MemberReport, report: &Report) -> CheckResult {
-    Some(Warning.finding(
+    Some(Severity::Critical.finding(
         "apply_blocked",
         format!("applies no entries: {}", report.apply_blocked.as_ref()?),
-        "free disk space, and start all members. If no member has the value, follow \
+        "free disk space, and start all members. If that does not help, follow \
          docs/runbooks/BitacoraDataDamaged.md",
     ))
 }
 
 fn short_history(_: &MemberReport, report: &Report) -> CheckResult {
     let age_ms = report.history_age_ms.unwrap_or_default();
+    let age_min = age_ms / 60_000;
     let writer = report.largest_writer.as_ref().map_or_else(String::new, |it| format!("; {it}"));
     (report.history_full && age_ms < HISTORY_AGE_MIN_MS).then(|| {
         Warning.finding(
             "short_history",
-            format!("disk space limits its history to the last {} min{writer}", age_ms / 60_000),
+            format!(
+                "history_max_bytes or free disk space limits its history to {age_min} min{writer}"
+            ),
             "older changes cannot be read or undone. Write less, or raise history_max_bytes and \
              enlarge the volume",
         )

@@ -9,7 +9,9 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bitacora_os::process;
 use bitacora_peer::Refusal;
@@ -18,6 +20,7 @@ use bitacora_types::{Index, RaftId};
 use bytes::Bytes;
 use openraft::RaftState;
 use openraft::raft::AppendEntriesRequest;
+use tokio::time::timeout;
 
 use super::files::SnapshotFiles;
 use super::receive::{ChunkOutcome, Installation};
@@ -26,6 +29,9 @@ use crate::raft::network::inbound::{SenderRole, check_sender, malformed_refusal,
 use crate::raft::network::messages::{self, ChunkResponse, SnapshotChunk};
 use crate::raft::node::Raft;
 use crate::raft::types::{LogId, TypeConfig, Vote};
+
+/// An installation that takes this long may be queued behind an entry that cannot be applied.
+const QUEUED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Raft {
     /// The progress of the snapshot that this node is receiving, if any.
@@ -134,8 +140,18 @@ impl Raft {
             return Ok(());
         }
         self.truncate_uncommitted(vote, meta.last_log_id).await?;
+        let files = snapshot.files.clone();
         let snapshot = openraft::Snapshot { meta, snapshot };
-        let installed = self.inner.openraft.install_full_snapshot(vote, snapshot).await;
+        let mut install = pin!(self.inner.openraft.install_full_snapshot(vote, snapshot));
+        let installed = loop {
+            if let Ok(installed) = timeout(QUEUED_CHECK_INTERVAL, &mut install).await {
+                break installed;
+            }
+            self.inner
+                .machine
+                .set_queued_snapshot((self.metrics().vote >= vote).then(|| files.clone().into()));
+        };
+        self.inner.machine.set_queued_snapshot(None);
         if installed.map_err(stopped_refusal)?.vote == vote {
             return Ok(());
         }

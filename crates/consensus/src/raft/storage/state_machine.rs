@@ -87,6 +87,8 @@ struct Shared {
     flushing: tokio::sync::Mutex<()>,
     flush_due: Notify,
     blocked: Mutex<Option<BlockedApply>>,
+    /// A received snapshot that openraft would install after the blocked entry.
+    queued_snapshot: Mutex<Option<SnapshotFiles>>,
     since_snapshot: Mutex<SinceSnapshot>,
     hashes: Mutex<RecentHashes>,
     gaps: GapPolicy,
@@ -119,10 +121,11 @@ impl SinceSnapshot {
         Self { completed_at, keys, length, entries: 0, bytes: 0 }
     }
 
-    fn count(&mut self, entry: &Entry) {
+    /// An update without a value is short, but adds a copy of the value.
+    fn count(&mut self, entry: &Entry, new_value_bytes: u64) {
         self.entries = self.entries.saturating_add(1);
         if let EntryPayload::Normal(payload) = &entry.payload {
-            self.bytes = self.bytes.saturating_add(payload.bytes.len() as u64);
+            self.bytes = self.bytes.saturating_add(new_value_bytes.max(payload.bytes.len() as u64));
         }
     }
 
@@ -218,6 +221,7 @@ impl StateMachine {
             flushing: tokio::sync::Mutex::default(),
             flush_due: Notify::new(),
             blocked: Mutex::default(),
+            queued_snapshot: Mutex::default(),
             since_snapshot: Mutex::new(since_snapshot),
             hashes: Mutex::default(),
             gaps: GapPolicy::Refused,
@@ -378,7 +382,9 @@ impl StateMachine {
         let mut state = AbortOnPanicGuard::new(self.shared.state.write());
         let (context, before) = (&self.shared.context, state.current().estimated_bytes());
         lock(&self.shared.hashes).record(state.current());
+        let unflushed = state.current().values().unflushed_bytes();
         let result = change(&mut state)?;
+        let new_value_bytes = state.current().values().unflushed_bytes().saturating_sub(unflushed);
         if self.shared.storage.is_flush_due(state.current()) {
             self.shared.flush_due.notify_one();
         }
@@ -389,7 +395,7 @@ impl StateMachine {
         // that belong together.
         let mut last = self.last();
         drop(state);
-        self.shared.since_snapshot().count(entry);
+        self.shared.since_snapshot().count(entry, new_value_bytes);
         last.log_id = Some(entry.log_id);
         if let EntryPayload::Membership(membership) = &entry.payload {
             last.membership = StoredMembership::new(Some(entry.log_id), membership.clone());

@@ -13,6 +13,7 @@ use bitacora_types::{Index, whole_ms};
 use tokio::time::{Instant, timeout};
 
 use super::{Shared, StateMachine, decode_proposal};
+use crate::raft::snapshot::files::{SnapshotFiles, snapshot_meta};
 use crate::raft::types::{Entry, position};
 
 /// No entry changes more keys.
@@ -21,13 +22,15 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A history table spans at most this part of `history_max_age`, because it is pruned as a whole.
 const TABLES_PER_MAX_AGE: u32 = 30;
 
-/// Why this node does not apply the entry at this index.
+/// Why this node does not apply the next entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BlockedApply {
     #[error("entry {0} needs a value that is damaged on this node's disk")]
     Damaged(Index),
     #[error("entry {0} waits until earlier values can be written to the disk")]
     Flush(Index),
+    #[error("the leader's snapshot needs {} MiB of free disk space", .needed_bytes.div_ceil(1 << 20))]
+    Snapshot { needed_bytes: u64 },
 }
 
 /// Whether a write may succeed when there is space, when the system allows another thread, or when
@@ -52,7 +55,30 @@ impl Shared {
 
 impl StateMachine {
     pub(crate) fn blocked(&self) -> Option<BlockedApply> {
-        *lock(&self.shared.blocked)
+        let wanted = self.shared.storage.wanted_bytes(self.with_state(StateView::next_index));
+        lock(&self.shared.blocked)
+            .or(wanted.map(|needed_bytes| BlockedApply::Snapshot { needed_bytes }))
+    }
+
+    /// Lets a snapshot replace a blocked entry. openraft must have accepted it, and saved its vote.
+    pub(crate) fn set_queued_snapshot(&self, snapshot: Option<SnapshotFiles>) {
+        let _before = std::mem::replace(&mut *lock(&self.shared.queued_snapshot), snapshot);
+    }
+
+    /// Fails after the commit, so that the node restarts with the snapshot.
+    async fn commit_queued_snapshot(&self) -> io::Result<()> {
+        let Some(snapshot) = lock(&self.shared.queued_snapshot).take() else { return Ok(()) };
+        if snapshot_meta(&snapshot.files)?.last_log_id <= self.last().log_id {
+            return Ok(());
+        }
+        let (storage, tasks) = (self.shared.storage.clone(), &self.shared.context.tasks);
+        let install = tasks
+            .spawn_blocking("snapshot-install", move || storage.install(&snapshot.files, None));
+        match install.await.map_err(io::Error::other).flatten() {
+            Ok(()) => Err(io::Error::other("the node restarts to load a snapshot")),
+            Err(error) if can_retry(&error) => Ok(()),
+            failed => failed.inspect_err(|error| self.shared.report_failure(error)),
+        }
     }
 
     /// Lets the state read from the current tables.
@@ -165,6 +191,7 @@ impl StateMachine {
         if lock(&self.shared.blocked).replace(why).is_none() {
             tracing::error!(event = "apply_blocked", %error, "{why}; run bitacora doctor");
         }
+        self.commit_queued_snapshot().await?;
         self.pause_before_retry().await
     }
 
