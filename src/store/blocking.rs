@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use bitacora_admission::{Budget, WorkPermit};
 use bitacora_state::{Load, ReadError, StateView};
+use bitacora_types::{IndexEntry, Key};
 use futures_util::{Stream, StreamExt, stream};
 use itertools::Itertools;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Store, StoreError};
+use super::{ErrorCode, Store, StoreError};
 
 /// The deadline of each read for a stream.
 pub const STREAM_READ_TIMEOUT: Duration = Duration::from_mins(1);
@@ -104,6 +105,18 @@ impl Store {
         let _permit = budget.acquire(item.content_bytes())?;
         Ok(Box::pin(self.run_blocking(budget, deadline, move |store| store.try_load(&item)))
             .await??)
+    }
+
+    /// Whether a value is in a table that is known to be damaged, and cannot be read.
+    pub async fn is_damaged(&self, budget: &Budget, key: &Key, entry: &IndexEntry) -> bool {
+        if entry.reference().is_none() || !self.with_state(|state| state.values().is_suspect(entry))
+        {
+            return false;
+        }
+        let (item, deadline) = ((key.clone(), entry.clone()), Instant::now() + STREAM_READ_TIMEOUT);
+        self.load(budget, deadline, item)
+            .await
+            .is_err_and(|error| error.code() == ErrorCode::DataDamaged)
     }
 
     /// Loads each batch when the stream is polled for it. A slow client keeps no view: the history

@@ -88,6 +88,8 @@ struct Inner {
     leases: Arc<Mutex<LeaseDeadlines>>,
     subscriptions: Mutex<Registry>,
     writers: Mutex<Writers>,
+    /// Held while changes are read from disk and not charged yet.
+    reading_changes: Mutex<()>,
 }
 
 /// Which node serves a request that needs the leader.
@@ -127,6 +129,7 @@ impl Store {
             consensus,
             tasks,
             backup_error: Mutex::default(),
+            reading_changes: Mutex::default(),
             refuses_writes: AtomicBool::new(false),
             backlog_max_bytes: limits.backlog_max_bytes,
             state_max_bytes: limits.state_max_bytes,

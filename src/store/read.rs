@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bitacora_admission::Budget;
+use bitacora_admission::{Budget, Permit};
 use bitacora_consensus::error::{BarrierError, ReadLogError, WalError};
+use bitacora_os::lock;
 use bitacora_state::command::Outcome;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_state::{KeyChange, Load, Owner, RangeItem, ReadError, StateView, borrowed};
@@ -346,22 +347,29 @@ impl Store {
     }
 
     /// Like [`Self::changes`] for a stream, which may be so far behind that they are on disk.
+    /// The permit is for those that come from disk.
     pub async fn read_changes(
         &self,
         budget: &Budget,
         from: Index,
         keys: &KeyRange,
-    ) -> Result<(Vec<KeyChange>, Index), StoreError> {
+    ) -> Result<(Vec<KeyChange>, Index, Option<Permit>), StoreError> {
         match self.changes(from, keys) {
             Err(ReadError::NotCached) => {}
-            found => return Ok(found?),
+            found => return Ok(found.map(|(changes, next)| (changes, next, None))?),
         }
-        let (keys, deadline) = (keys.clone(), Instant::now() + STREAM_READ_TIMEOUT);
-        let found =
-            Box::pin(self.run_blocking(budget, deadline, move |it| it.changes(from, &keys)))
-                .await??;
-        // If other streams have taken the memory during the read, it is repeated later.
-        Ok(if budget.has_memory() { found } else { (Vec::new(), from) })
+        let (keys, charged) = (keys.clone(), budget.clone());
+        let read = move |store: &Self| {
+            // One at a time: the changes of one delete may be as large as the index.
+            let _reading = lock(&store.inner.reading_changes);
+            if !charged.has_memory() {
+                return Ok((Vec::new(), from, None));
+            }
+            let (changes, next) = store.changes(from, &keys)?;
+            let permit = charged.overdraw(changes.iter().map(KeyChange::memory_len).sum());
+            Ok((changes, next, Some(permit)))
+        };
+        Box::pin(self.run_blocking(budget, Instant::now() + STREAM_READ_TIMEOUT, read)).await?
     }
 
     /// The newest changes of a key, or the newest ones before the entry `before`.

@@ -52,6 +52,13 @@ pub struct KeyChange<E = IndexEntry> {
 }
 
 impl KeyChange {
+    /// Its memory if it shares nothing with the index, without large values.
+    pub fn memory_len(&self) -> usize {
+        size_of::<Self>()
+            + self.key.as_bytes().len()
+            + self.entries().map(IndexEntry::memory_len).sum::<usize>()
+    }
+
     /// Those of `before` and `after` that exist.
     pub fn entries(&self) -> impl Iterator<Item = &IndexEntry> {
         self.before.iter().chain(&self.after)

@@ -159,14 +159,9 @@ pub(crate) fn hold_changes(
     budget: &Budget,
     changes: &[KeyChange],
 ) -> impl FnOnce(Chunks) -> Chunks + use<> {
-    let entries = |it: &KeyChange| {
-        size_of::<KeyChange>()
-            + it.key.as_bytes().len()
-            + it.entries().map(IndexEntry::memory_len).sum::<usize>()
-    };
     let values = changes.iter().flat_map(KeyChange::entries).filter(|it| it.reference().is_some());
     let loaded = values.map(IndexEntry::stored_len).sum::<usize>().min(LOADED_MAX_BYTES);
-    let permit = budget.overdraw(changes.iter().map(entries).sum::<usize>() + loaded);
+    let permit = budget.overdraw(changes.iter().map(KeyChange::memory_len).sum::<usize>() + loaded);
     move |chunks| {
         Box::pin(chunks.inspect(move |_| {
             let _permit = &permit;

@@ -151,13 +151,14 @@ impl Feed for Observer {
         from: Index,
     ) -> Result<(Chunks, Option<Index>), StoreError> {
         let keys = lock_key_range(&self.name);
-        let (changes, next) = match self.app.store.read_changes(&self.budget, from, &keys).await {
-            Ok((changes, next)) if changes.is_empty() => {
-                return Ok((feed::no_chunks(), Some(next)));
-            }
-            Err(StoreError::Compacted { first }) => (Vec::new(), first),
-            found => found?,
-        };
+        let (changes, next, _permit) =
+            match self.app.store.read_changes(&self.budget, from, &keys).await {
+                Ok((changes, next, _)) if changes.is_empty() => {
+                    return Ok((feed::no_chunks(), Some(next)));
+                }
+                Err(StoreError::Compacted { first }) => (Vec::new(), first, None),
+                found => found?,
+            };
         let mut leaders = Vec::new();
         for change in changes {
             // The client also gets a value that the leader has replaced since.

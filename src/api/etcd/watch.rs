@@ -220,10 +220,19 @@ impl WatchStream {
             let first = first.max(store.with_state(StateView::history_start));
             return Err(StoreError::Compacted { first });
         }
-        let (mut changes, next) = store.read_changes(&self.budget, from, &watch.keys).await?;
+        let (mut changes, next, _permit) =
+            store.read_changes(&self.budget, from, &watch.keys).await?;
         // The state before a compaction is gone, and Kubernetes expects that here too.
         let oldest = changes.iter_mut().take_while(|change| Some(change.index) <= compacted);
         oldest.for_each(|change| change.before = None);
+        // `prev_kv` is optional. After an error, clients would resume at the same event for ever.
+        for change in &mut changes {
+            if let Some(before) = &change.before
+                && store.is_damaged(&self.budget, &change.key, before).await
+            {
+                change.before = None;
+            }
+        }
         let (revision, now) = store.revision();
         let batch_revision = watch.is_behind.then_some(revision);
         watch.is_behind &= next < now;

@@ -1,5 +1,6 @@
 //! Key ranges, and the filtering, sorting and limiting of range requests.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use bitacora_state::command::txn::KeyRange;
@@ -155,6 +156,7 @@ impl RangeRequest {
         let is_sorted =
             self.sort_target() == SortTarget::Key && self.sort_order() != SortOrder::Descend;
         let mut selection = Selection { keys_only: self.keys_only, ..Selection::default() };
+        let mut decoded_bytes = 0;
         let (mut count, mut matched, mut kept_bytes, mut loaded_bytes, mut items) =
             (0_u64, 0, 0, 0, Vec::new());
         for found in found {
@@ -162,7 +164,7 @@ impl RangeRequest {
             count += 1;
             if count.is_multiple_of(CHECK_INTERVAL_KEYS) || loaded_bytes > 0 {
                 // The vector doubles, and sorting needs a buffer.
-                check(3 * size_of_val(items.as_slice()) + loaded_bytes)?;
+                check(3 * size_of_val(items.as_slice()) + decoded_bytes + loaded_bytes)?;
             }
             if self.count_only || (is_sorted && matched > limit) || !self.matches_filters(&entry) {
                 continue;
@@ -172,6 +174,9 @@ impl RangeRequest {
                 let value =
                     (self.sort_target() == SortTarget::Value).then(|| values.load(&key, &entry));
                 kept_bytes += self.item_bytes(&key, &entry);
+                if matches!(entry, Cow::Owned(_)) {
+                    decoded_bytes += key.as_bytes().len() + entry.memory_len();
+                }
                 items.push((key.into_owned(), entry.into_owned(), value.transpose()?));
                 loaded_bytes += items.last().map_or(0, loaded_len);
             } else if matched <= limit {

@@ -154,9 +154,10 @@ impl Feed for WatchFeed {
         _: SubscriptionId,
         from: Index,
     ) -> Result<(Chunks, Option<Index>), StoreError> {
-        let (mut changes, next) =
+        let (mut changes, next, _permit) =
             self.app.store.read_changes(&self.budget, from, &self.keys).await?;
-        changes.sort_by(|one, other| (one.index, &one.key).cmp(&(other.index, &other.key)));
+        changes
+            .sort_unstable_by(|one, other| (one.index, &one.key).cmp(&(other.index, &other.key)));
         changes.iter_mut().filter(|_| !self.with_prev).for_each(|change| change.before = None);
         let hold = feed::hold_changes(&self.budget, &changes);
         let lengths = changes.chunk_by(|one, next| one.index == next.index).map(<[_]>::len);
