@@ -9,6 +9,7 @@ import http.client
 import itertools
 import json
 import random
+import sys
 import time
 import urllib.request
 from dataclasses import dataclass, field
@@ -125,6 +126,8 @@ class Group:
 class Writer(Session):
     """Writes values whose size drifts. Deletes keys at `max_bytes`, or when the index is full."""
 
+    key_padding = ""
+
     def __init__(self, *arguments, max_bytes: int) -> None:
         super().__init__(*arguments)
         self.max_bytes = max_bytes
@@ -160,7 +163,7 @@ class Writer(Session):
 
     def write(self, group: Group) -> None:
         version = next(self.versions)
-        keys = [f"{group.folder}/{n}" for n in range(group.keys)]
+        keys = [f"{group.folder}/{n}{self.key_padding}" for n in range(group.keys)]
         text = value(version, group.size_bytes)
         with group.becoming(version):
             if group.keys > TXN_KEYS_MAX or self.chance.random() < 0.5:
@@ -178,6 +181,19 @@ class Writer(Session):
             else:
                 delete = {"op": "delete", "prefix": f"{group.folder}/"}
                 self.http("POST", "/v1/txn", {"then": [delete]})
+
+
+class IndexFiller(Writer):
+    """Writes long keys with small values, until the index is full."""
+
+    key_padding = "x" * 2000
+
+    def __init__(self, *arguments) -> None:
+        super().__init__(*arguments, max_bytes=sys.maxsize)
+
+    def new_group(self) -> Group:
+        self.size_bytes = self.chance.randint(VALUE_MIN_BYTES, 300)
+        return super().new_group()
 
 
 class Counter(Session):

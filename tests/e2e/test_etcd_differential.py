@@ -259,7 +259,8 @@ def is_listed_refusal(method, request, result):
     is_bad_revision = method == "KV/Txn" and has_write(request) and "required revision" in error
     has_open_range = "'range_end': b'\\x00'" in repr(request)
     is_overlooked_duplicate = has_open_range and "duplicate key" in error
-    return "unknown option" in error or is_bad_revision or is_overlooked_duplicate
+    may_lack_both = method == "KV/Put" and request.get("lease") and "key not found" in error
+    return "unknown option" in error or is_bad_revision or is_overlooked_duplicate or may_lack_both
 
 
 @pytest.fixture(scope="module")

@@ -22,7 +22,7 @@ import pytest
 
 from cluster import Node, eventually, free_ports, wait_until_ready
 from limited import LimitedCluster
-from soak import HANGING, Counter, Group, Reader, Session, Writer, key_range
+from soak import HANGING, Counter, Group, IndexFiller, Reader, Session, Writer, key_range
 
 SEED = int(os.environ.get("BITACORA_SOAK_SEED", time.time() // 86_400))
 LOAD_S = float(os.environ.get("BITACORA_SOAK_SECONDS", 370))
@@ -173,12 +173,13 @@ def test_no_node_is_killed_and_no_write_is_lost(tmp_path, limit_mib):
         base.size_bytes = 100_000
         while base.held_bytes() <= cluster.limit_bytes:
             base.retry(base.write, base.new_group())
-        kinds = enumerate([writer] * 4 + [Reader] * 2 + [Counter])
+
+        kinds = enumerate([writer] * 3 + [IndexFiller] + [Reader] * 2 + [Counter])
         sessions = [kind(cluster.nodes, cluster.admin, f"{SEED}/{n}") for n, kind in kinds]
         run_load(cluster, sessions)
         counts = sum((session.counts for session in sessions), collections.Counter())
         logging.info("%s", dict(counts))
-        expected = {"write", "delete", "increment", "ranges", "stream", "etcd_watch"}
+        expected = {"write", "delete", "increment", "ranges", "stream", "etcd_watch", "state_full"}
         assert expected <= counts.keys(), "the load has proved too little"
         groups = [
             group for it in [base, *sessions] if isinstance(it, Writer) for group in it.groups
@@ -207,17 +208,18 @@ def test_large_reads_in_a_loop_kill_no_node(tmp_path):
 
 
 @pytest.mark.timeout(600)
-def test_values_that_leave_gaps_neither_kill_a_node_nor_stop_writes_for_ever(tmp_path):
+def test_keys_that_leave_gaps_neither_kill_a_node_nor_stop_writes_for_ever(tmp_path):
     """One key in ten stays of each size, so the allocator can return few pages."""
     with LimitedCluster(tmp_path, 256 << 20) as cluster:
         session = Session(cluster.nodes, cluster.admin, "")
         delete = {"then": [{"op": "delete", "prefix": "old/"}]}
-        for size in (1100, 1600, 2200, 3200, 4200, 300, 500, 700, 1300, 2700, 5200, 6200, 9000):
-            for first in range(0, (24 << 20) // (size + 210), 100):
+        for size in (1100, 1600, 2200, 3200, 4000, 300, 500, 700, 1300, 2700, 900, 1900, 400):
+            for first in range(0, (24 << 20) // (size + 192), 100):
                 keys = (
-                    f"{'old' if n % 10 else 'kept'}/{size}/{n}" for n in range(first, first + 100)
+                    f"{'old' if n % 10 else 'kept'}/{size}/{n}".ljust(size, "x")
+                    for n in range(first, first + 100)
                 )
-                session.retry(session.http, "POST", "/write", dict.fromkeys(keys, "x" * size))
+                session.retry(session.http, "POST", "/write", dict.fromkeys(keys, ""))
             session.retry(session.http, "POST", "/v1/txn", delete)
             logging.info("peaks of %s MiB", [it >> 20 for it in cluster.peak_memory_bytes()])
         assert session.counts["overloaded"], "the load has proved too little"

@@ -12,8 +12,16 @@ use support::cluster::{Cluster, Node};
 use support::http::{Connection, Request, Response, delete, get, post, put};
 use support::{WAIT_TIMEOUT, consistently, eventually};
 
-const PEER_ROUTES: [&str; 7] =
-    ["/append", "/heartbeat", "/vote", "/pre-vote", "/snapshot", "/transfer-leader", "/read-index"];
+const PEER_ROUTES: [&str; 8] = [
+    "/append",
+    "/heartbeat",
+    "/vote",
+    "/pre-vote",
+    "/snapshot",
+    "/transfer-leader",
+    "/read-index",
+    "/records",
+];
 const LIMIT_KEY: usize = 4096;
 const LIMIT_VALUE: usize = 3 << 19;
 const LIMIT_BODY: usize = 3 << 20;
@@ -688,8 +696,12 @@ fn a_valid_envelope_with_a_forged_body_is_refused_and_leaves_the_term_unchanged(
         for node in &cluster.nodes {
             let peer = FakePeer::new(cluster, node);
             for route in PEER_ROUTES {
-                // That request has no fields, so it ignores all.
-                let forged = if route == "/read-index" { Vec::new() } else { forgeries() };
+                // These requests have no vote that could be forged.
+                let forged = if ["/read-index", "/records"].contains(&route) {
+                    Vec::new()
+                } else {
+                    forgeries()
+                };
                 for (number, body) in malformed_bodies().iter().chain(&forged).enumerate() {
                     let response = node.send(&post(route, peer.seal(body)));
                     assert_eq!(response.status, 400, "{route}, forgery {number}: {response}");

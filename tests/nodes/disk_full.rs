@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use support::cluster::{Cluster, Node, SLOW_ELECTIONS};
 use support::disk::{self, EXIT_DISK_FAILED, LoopDisk, MIB, RESERVE_BYTES, Strace};
-use support::http::{self, Connection, delete, get, put};
+use support::http::{self, Connection, delete, get, post, put};
 use support::{WAIT_TIMEOUT, consistently, eventually};
 use tempfile::TempDir;
 
@@ -336,6 +336,26 @@ fn a_node_low_on_space_trims_its_log_before_it_refuses_writes() {
     }
     load.wait_for_acks(100);
     fixture.assert_outcomes(&load.finish());
+}
+
+#[test]
+#[ignore = "needs root, loop devices and mkfs.ext4"]
+fn deletes_lead_out_of_disks_that_values_have_filled() {
+    let fixture = Fixture::start(&[]);
+    let (node, mut value) = (&fixture.cluster.nodes[0], vec![0; 256 << 10]);
+    rand::fill(&mut value[..]);
+    let write = |key| node.send(&put(format!("/v1/kv/{}/{key}", key % 4), value.clone())).status;
+    let mut keys = 0..1024_u32;
+    for _ in 0..2 {
+        assert!(keys.any(|key| write(key) == 507));
+        // No table becomes garbage as a whole.
+        let most = post("/v1/txn", r#"{"then":[{"op":"delete","start":"0","end":"3"}]}"#);
+        eventually("a delete", LONG_TIMEOUT, || (node.send(&most).status == 200).then_some(()));
+        for key in keys.by_ref().take(40) {
+            eventually("writes resume", LONG_TIMEOUT, || (write(key) == 200).then_some(()));
+        }
+    }
+    assert!(node.send(&get("/v1/kv/3/3")).expect_status(200).body == value);
 }
 
 #[test]

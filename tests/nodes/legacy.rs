@@ -397,18 +397,15 @@ fn the_journal_records_the_range_that_a_snapshot_skipped() {
     let mut cluster = legacy_cluster(&[
         ("BITACORA_SNAPSHOT_ENTRIES", "100"),
         ("BITACORA_LOG_KEEP_BYTES", "0"),
-        ("BITACORA_MEMORY_MAX_BYTES", "67108864"),
+        ("BITACORA_HISTORY_MAX_BYTES", "2MiB"),
+        ("BITACORA_SNAPSHOT_LOG_BYTES", "1MiB"),
     ]);
     start_in_order([0, 1, 2], &mut cluster);
     assert_first_node_accepts_writes(&cluster);
     journal_up_to(&cluster, "registro_node_3.log", "clave");
     cluster.nodes[2].kill();
     let leader = &cluster.nodes[0];
-    // More than the history holds. They precede the first snapshot, which would keep the old values
-    // in memory until the node refuses writes.
-    for _ in 0..80 {
-        leader.send(&put("/v1/kv/big", "v".repeat(400_000))).expect_status(200);
-    }
+    leader.prune_history(20);
     eventually("the log is trimmed", WAIT_TIMEOUT, || {
         leader.send(&put("/v1/kv/small", "v")).expect_status(200);
         (leader.send(&get("/v1/log?from=20&limit=1")).status == 410).then_some(())

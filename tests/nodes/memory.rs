@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use serde_json::json;
 
-use crate::support::cluster::{Cluster, LEAST_MEMORY, Node};
+use crate::support::cluster::{Cluster, LEAST_MEMORY, Node, index_filler};
 use crate::support::http::{Connection, delete, get, post, put};
 use crate::support::{WAIT_TIMEOUT, eventually};
 use crate::tenants::{open_streams, open_streams_with_body, wait_until_shed};
@@ -30,6 +30,12 @@ fn put_megabytes(node: &Node, keys: impl Iterator<Item = u32>) {
     }
 }
 
+fn fill_index(node: &Node, mib: u32) {
+    for number in 0..mib {
+        node.send(&index_filler(format!("k{number}"))).expect_status(200);
+    }
+}
+
 #[test]
 #[ignore = "slow: run .ci/night slow"]
 fn a_catch_up_and_a_restart_stay_within_the_limit() {
@@ -48,16 +54,17 @@ fn a_catch_up_and_a_restart_stay_within_the_limit() {
 #[test]
 #[ignore = "slow: run .ci/night slow"]
 fn a_snapshot_that_does_not_fit_beside_the_old_state_is_loaded_by_a_restart() {
-    let flags = ["--snapshot-entries", "10", "--log-keep-bytes", "0"];
+    let flags = ["--snapshot-log-bytes", "8MiB", "--log-keep-bytes", "0"];
     let mut cluster = Cluster::start(3, &flags);
     let (leader, away) = (cluster.leader(), cluster.followers()[0]);
-    put_megabytes(&cluster.nodes[leader], 0..65);
+    fill_index(&cluster.nodes[leader], 62);
     cluster.wait_all_caught_up();
     cluster.nodes[away].stop();
-    let write = || cluster.nodes[leader].send(&put("/v1/kv/small", "")).expect_status(200);
-    let missed = format!("/v1/log?limit=1&from={}", write().field("index"));
+    let write = cluster.nodes[leader].send(&put("/v1/kv/small", "")).expect_status(200);
+    let missed = format!("/v1/log?limit=1&from={}", write.field("index"));
     eventually("the log is purged", WAIT_TIMEOUT, || {
-        (0..10).for_each(|_| drop(write()));
+        // A long checkpoint is written only after the log has grown by its size.
+        put_megabytes(&cluster.nodes[leader], 0..10);
         (cluster.nodes[leader].send(&get(&missed)).status == 410).then_some(())
     });
     cluster.nodes[away].set_flag(MEMORY[0], MEMORY[1]);
@@ -139,10 +146,10 @@ fn results_that_wait_for_acknowledgements_are_charged_also_if_they_are_repeated(
 fn a_node_with_too_much_data_says_so_and_accepts_only_deletes_until_it_has_memory() {
     let mut cluster = Cluster::start(1, &["--snapshot-entries", "50"]);
     let node = &mut cluster.nodes[0];
-    put_megabytes(node, 0..70);
+    fill_index(node, 70);
     let restore = "BITACORA_MEMORY_MAX_BYTES=67108864 bitacora restore - --data-dir restored";
     let (_, warning) = node.shell(&format!("bitacora backup - | {restore}"), 0);
-    assert!(warning.contains("above 268 MiB, but it is 64 MiB"), "{warning}");
+    assert!(warning.contains("above 280 MiB, but it is 64 MiB"), "{warning}");
     node.stop();
     node.set_flag(LEAST_MEMORY[0], LEAST_MEMORY[1]);
     node.start();

@@ -34,7 +34,7 @@ const SLOW_ELECTIONS_MS: [u64; 2] = [3000, 6000];
 #[derive(Clone, Default)]
 struct DiskDelays {
     sync: Arc<AtomicU64>,
-    /// The delay of each read from a snapshot that another node sent.
+    /// The delay of each read from a checkpoint.
     decoding: Arc<AtomicU64>,
 }
 
@@ -55,7 +55,7 @@ struct SlowDisk(DiskDelays);
 struct SlowFile {
     file: Arc<dyn DiskFile>,
     delays: DiskDelays,
-    is_incoming_snapshot: bool,
+    is_checkpoint: bool,
 }
 
 impl Disk for SlowDisk {
@@ -69,9 +69,8 @@ impl Disk for SlowDisk {
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let name = path.file_name().unwrap().to_str().unwrap();
-        let (file, is_incoming_snapshot) =
-            (SystemDisk.open(path, mode)?, name.starts_with("incoming"));
-        Ok(Arc::new(SlowFile { file, delays: self.0.clone(), is_incoming_snapshot }))
+        let (file, is_checkpoint) = (SystemDisk.open(path, mode)?, name.ends_with(".checkpoint"));
+        Ok(Arc::new(SlowFile { file, delays: self.0.clone(), is_checkpoint }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -101,7 +100,7 @@ impl Disk for SlowDisk {
 
 impl DiskFile for SlowFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        if self.is_incoming_snapshot {
+        if self.is_checkpoint {
             wait(&self.delays.decoding);
         }
         self.file.read_at(buffer, offset)

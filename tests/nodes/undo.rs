@@ -4,7 +4,7 @@ use bitacora_os::clock::rfc3339;
 use serde_json::{Value as Json, json};
 
 use crate::support;
-use support::cluster::{Cluster, LEAST_MEMORY, Node};
+use support::cluster::{Cluster, LEAST_MEMORY, Node, index_filler};
 use support::http::{get, post, put};
 use support::{WAIT_TIMEOUT, eventually, secret};
 
@@ -74,13 +74,19 @@ fn undo_works_when_new_keys_or_longer_values_have_filled_the_state() {
     for folder in ["new", "old"] {
         let cluster = Cluster::start(1, &LEAST_MEMORY);
         let node = &cluster.nodes[0];
-        let old: Json = (0..50).map(|n| (format!("app/old/{n}"), json!(n))).collect();
-        write(node, &post("/write", old.to_string()));
+        // Leaves less than 1 MiB of the index.
+        (0..15).for_each(|n| drop(write(node, &index_filler(n))));
+        let hundred = |folder, first, value: &str| {
+            let pairs: Json =
+                (0..100).map(|n| (format!("app/{folder}/{first}/{n}"), value)).collect();
+            post("/write", pairs.to_string())
+        };
+        (0..40).for_each(|n| drop(write(node, &hundred("old", n, "v"))));
         let index = write(node, &put("/v1/kv/app/config", "good"))["index"].clone();
         let before = contents(node, "app/");
         write(node, &put("/v1/kv/app/config", "bad"));
-        let fill = |n| node.send(&put(format!("/v1/kv/app/{folder}/{n}"), vec![b'x'; 400_000]));
-        assert_eq!((0..50).map(fill).find(|it| it.status != 200).unwrap().code(), "state_full");
+        let fill = |n| node.send(&hundred(folder, n, &"x".repeat(256)));
+        assert_eq!((0..40).map(fill).find(|it| it.status != 200).unwrap().code(), "state_full");
         node.shell(&format!("bitacora export app/ --at {index} | bitacora import - --prune"), 0);
         assert_eq!(contents(node, "app/"), before);
     }
