@@ -186,7 +186,7 @@ def state(dashboard):
         "Large values and table indexes in memory. The cache shrinks as the index of keys grows.",
         [Query(f"bitacora_value_cache_size_bytes{{{NODE}}}", "{{instance}}")],
         "bytes",
-        w=12,
+        w=6,
         soft_max=1048576,
     )
     dashboard.graph(
@@ -199,8 +199,35 @@ def state(dashboard):
             )
         ],
         "ops",
-        w=12,
+        w=6,
         soft_max=1,
+    )
+    dashboard.graph(
+        "Time in flushes",
+        "Share of the time in which new values and changes are written to tables. Near 100 %, "
+        "writes wait for the disk.",
+        [
+            Query(
+                f"rate(bitacora_flush_duration_seconds_sum{{{NODE}}}[$__rate_interval])",
+                "{{instance}}",
+            )
+        ],
+        "percentunit",
+        w=6,
+        soft_max=0.1,
+    )
+    dashboard.graph(
+        "Top writers",
+        "The tenants that write the most bytes, and so take most of the history. The leader counts them.",
+        [
+            Query(
+                f"topk(5, sum by (tenant) (rate(bitacora_written_bytes_total{{{NODE}}}[$__rate_interval])))",
+                "{{tenant}}",
+            )
+        ],
+        "Bps",
+        w=6,
+        soft_max=1024,
     )
 
 
