@@ -3,16 +3,20 @@
 use crate::support;
 
 use std::fs;
+use std::path::PathBuf;
 
 use base64::prelude::*;
+use itertools::Itertools;
 use rand::distr::{Alphanumeric, SampleString};
 use rand::prelude::*;
 use serde_json::json;
 use support::cluster::{Cluster, LEAST_MEMORY, Node};
-use support::http::{Request, delete, get, post, put};
+use support::http::{JsonStream, Request, StreamItem, delete, get, post, put};
 use support::{WAIT_TIMEOUT, eventually};
 
-const ONE_CHECKPOINT: [&str; 1] = ["--snapshot-log-bytes=25000"];
+/// Three values make one checkpoint, and a few megabytes push them out of the history and the log.
+const SMALL_LIMITS: [&str; 3] =
+    ["--snapshot-log-bytes=25000", "--history-max-bytes=2MiB", "--log-keep-bytes=0"];
 
 fn value(key: u64) -> String {
     Alphanumeric.sample_string(&mut StdRng::seed_from_u64(key), 10_000)
@@ -20,7 +24,7 @@ fn value(key: u64) -> String {
 
 /// Writes the keys 0 to 2, and waits until each node has them in a table.
 fn start_with_table(nodes: usize) -> Cluster {
-    let cluster = Cluster::start(nodes, &ONE_CHECKPOINT);
+    let cluster = Cluster::start(nodes, &SMALL_LIMITS);
     for key in 0..3 {
         cluster.nodes[0].send(&put(format!("/v1/kv/{key}"), value(key))).expect_status(200);
     }
@@ -34,11 +38,15 @@ fn wait_for_log(node: &Node, event: &str) {
     eventually(event, WAIT_TIMEOUT, || node.log_text().contains(event).then_some(()));
 }
 
+fn only_value_table(node: &Node) -> PathBuf {
+    let mut files = fs::read_dir(node.data_dir.join("state")).unwrap().map(|it| it.unwrap().path());
+    files.find(|path| path.extension().is_some_and(|it| it == "values")).unwrap()
+}
+
 /// Stops a node, and flips a bit in the value of this key.
 fn damage(node: &mut Node, key: usize) {
     assert_eq!(node.stop(), 0);
-    let mut files = fs::read_dir(node.data_dir.join("state")).unwrap().map(|it| it.unwrap().path());
-    let table = files.find(|path| path.extension().is_some_and(|it| it == "values")).unwrap();
+    let table = only_value_table(node);
     let mut bytes = fs::read(&table).unwrap();
     bytes[key * 10_000 + 5000] ^= 1;
     fs::write(table, bytes).unwrap();
@@ -67,6 +75,52 @@ fn all_nodes_with_different_damage_repair_each_other_also_if_their_replay_needs_
         assert_eq!(node.send(&get("/v1/kv/n")).text(), "4");
         assert_eq!(node.send(&get(format!("/v1/kv/{key}"))).text(), value(key));
         assert!(!node.data_dir.join("quarantine").exists());
+    }
+}
+
+#[test]
+fn a_snapshot_replaces_an_entry_whose_damaged_value_no_member_has_any_more() {
+    let mut cluster = start_with_table(3);
+    let (leader, damaged) = (cluster.leader(), cluster.followers()[0]);
+    let mut tables: Vec<_> = cluster.nodes.iter().map(only_value_table).collect();
+    tables.remove(damaged);
+    cluster.nodes[leader].send(&txn_that_reads(1)).expect_status(200);
+    cluster.wait_all_caught_up();
+    damage(&mut cluster.nodes[damaged], 1);
+    let node = &cluster.nodes[leader];
+    let deletes = (0..3).map(|key| node.send(&delete(format!("/v1/kv/{key}"))).expect_status(200));
+    let missed = format!("/v1/log?limit=1&from={}", deletes.collect_vec()[0].field("index"));
+    eventually("the values and the log are gone", WAIT_TIMEOUT, || {
+        node.send(&put("/v1/kv/hot", vec![7; 1 << 20])).expect_status(200);
+        let is_purged = cluster.running().all(|it| it.send(&get(&missed)).status == 410);
+        (is_purged && !tables.iter().any(|table| table.exists())).then_some(())
+    });
+    cluster.nodes[damaged].start();
+    wait_for_log(&cluster.nodes[damaged], "apply_skipped");
+    cluster.wait_until_ready();
+    cluster.wait_all_caught_up();
+    assert_eq!(cluster.nodes[damaged].send(&get("/v1/kv/n")).text(), "1");
+    assert!(!cluster.nodes[damaged].data_dir.join("quarantine").exists());
+}
+
+#[test]
+fn an_etcd_watch_omits_a_damaged_previous_value() {
+    let mut cluster = start_with_table(1);
+    damage(&mut cluster.nodes[0], 1);
+    cluster.nodes[0].start();
+    cluster.wait_until_ready();
+    let node = &cluster.nodes[0];
+    wait_for_log(node, "table_damaged");
+    let all = json!({"create_request": {"key": "AA==", "range_end": "AA==", "prev_kv": true}});
+    let mut watch =
+        JsonStream::from_request(node.port, post("/v3/watch", all.to_string()), false).unwrap();
+    watch.next(WAIT_TIMEOUT).unwrap();
+    for (key, previous) in [(1, None), (2, Some(BASE64_STANDARD.encode(value(2))))] {
+        node.send(&put(format!("/v1/kv/{key}"), "new")).expect_status(200);
+        let StreamItem::Entry(line) = watch.next(WAIT_TIMEOUT).unwrap() else { panic!() };
+        let event = &line["result"]["events"][0];
+        assert_eq!(event["kv"]["value"], BASE64_STANDARD.encode("new"));
+        assert_eq!(event["prev_kv"]["value"], json!(previous));
     }
 }
 
