@@ -88,8 +88,9 @@ struct Inner {
     leases: Arc<Mutex<LeaseDeadlines>>,
     subscriptions: Mutex<Registry>,
     writers: Mutex<Writers>,
-    /// Held while changes are read from disk and not charged yet.
-    reading_changes: Mutex<()>,
+    /// Held by a read whose memory is not known before: the changes of one delete may be as large as
+    /// the index.
+    uncharged_read: Mutex<()>,
 }
 
 /// Which node serves a request that needs the leader.
@@ -129,7 +130,7 @@ impl Store {
             consensus,
             tasks,
             backup_error: Mutex::default(),
-            reading_changes: Mutex::default(),
+            uncharged_read: Mutex::default(),
             refuses_writes: AtomicBool::new(false),
             backlog_max_bytes: limits.backlog_max_bytes,
             state_max_bytes: limits.state_max_bytes,

@@ -360,8 +360,7 @@ impl Store {
         }
         let (keys, charged) = (keys.clone(), budget.clone());
         let read = move |store: &Self| {
-            // One at a time: the changes of one delete may be as large as the index.
-            let _reading = lock(&store.inner.reading_changes);
+            let _reading = lock(&store.inner.uncharged_read);
             if !charged.has_memory() {
                 return Ok((Vec::new(), from, None));
             }

@@ -199,7 +199,11 @@ impl Store {
             checked => return Ok(checked?),
         }
         let command = command.clone();
-        let preload = move |store: &Self| store.view().preload(&command);
+        let preload = move |store: &Self| {
+            let is_large = store.with_state(|state| state.is_large_preload(&command));
+            let _reading = is_large.then(|| lock(&store.inner.uncharged_read));
+            store.view().preload(&command)
+        };
         Ok(Box::pin(self.run_blocking(&options.budget, options.deadline, preload)).await??)
     }
 

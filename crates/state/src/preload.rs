@@ -29,9 +29,14 @@ fn value_reads(txn: &Txn) -> Vec<ValueRead<'_>> {
 }
 
 impl StateView {
-    /// The deletes of a transaction move other keys into its lists.
-    fn preload_lists(&self, command: &Command, txn: &Txn) -> Result<(), ReadError> {
-        if self.apply_cost(command, KEYS_MAX as u64) == KEYS_MAX as u64 {
+    /// Whether [`Self::preload`] may take as long, and as much memory, as a large delete.
+    pub fn is_large_preload(&self, command: &Command) -> bool {
+        self.apply_cost(command, KEYS_MAX as u64) == KEYS_MAX as u64
+    }
+
+    /// Reads exactly what the transaction would read now.
+    fn preload_by_dry_run(&self, command: &Command, txn: &Txn) -> Result<(), ReadError> {
+        if self.is_large_preload(command) {
             self.values.disk()?;
         }
         if let Err(TxnAbort::Unreadable(error)) = self.dry_run_txn(txn) {
@@ -52,7 +57,7 @@ impl StateView {
             let is_needed = condition.is_none_or(|condition| condition.needs_value(entry));
             is_needed.then(|| self.values.load(key, entry)).transpose().map(drop)
         };
-        let (mut keys_read, mut bytes_read) = (0, 0);
+        let (mut keys_read, mut bytes_read, mut is_truncated) = (0, 0, false);
         for (keys, limit, condition) in &reads {
             for found in self.range(keys).take(*limit) {
                 (keys_read, bytes_read) = (keys_read + 1, bytes_read + found.1.stored_len());
@@ -60,16 +65,17 @@ impl StateView {
                     self.values.disk()?;
                 }
                 if keys_read > COMPARED_MAX || bytes_read > COMPARED_MAX << 10 {
+                    is_truncated = true;
                     break;
                 }
                 load(found, *condition)?;
             }
         }
-        if reads
-            .iter()
-            .any(|(keys, _, condition)| condition.is_none() && keys.single_key().is_none())
-        {
-            self.preload_lists(command, txn)?;
+        // The deletes of a transaction move other keys into its lists.
+        let is_list =
+            |(keys, _, condition): &ValueRead| condition.is_none() && keys.single_key().is_none();
+        if is_truncated || reads.iter().any(is_list) {
+            self.preload_by_dry_run(command, txn)?;
         }
         if reads.is_empty() || !tables.is_damaged(0..u64::MAX) {
             return Ok(());

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use bitacora_os::{disk, lock};
+use bitacora_os::{LockGuard, disk, lock};
 use bitacora_state::{Corruption, Frontier, StateView, ValueSink};
 use bitacora_types::Value;
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use roaring::RoaringTreemap;
 
 use crate::Storage;
 use crate::directory::FileKind;
+use crate::maintenance::Collector;
 use crate::records::{add_value, write_history};
 use crate::table::{Table, TableWriter};
 
@@ -43,7 +44,8 @@ impl Storage {
         if end <= start {
             return Ok(());
         }
-        let keeps_history = self.has_space_for_history(view)?;
+        let without_history = self.check_space(view)?;
+        let keeps_history = without_history.is_none();
         let mut values = Import::new(self, start.value_id, 2 * self.table_bytes);
         for id in start.value_id..end.value_id {
             let value = view.values().unflushed(id).filter(|value| value.is_intact());
@@ -57,8 +59,6 @@ impl Storage {
             .then(|| write_history(&self.dir, (start.sequence, start.index), &changes));
         let (history, replaced) = history.transpose()?.unzip();
         self.update_cache(view, start, &replaced.unwrap_or_default());
-        // A repair must not put a history table back.
-        let _writer = (!keeps_history).then(|| lock(&self.writer));
         self.edit(|tables| {
             if !keeps_history {
                 (tables.history, tables.is_history_full) = (Vec::new(), true);
@@ -70,17 +70,18 @@ impl Storage {
         Ok(())
     }
 
-    /// False if only the values fit, and nothing is left to prune. Otherwise the changes of a large
-    /// delete would block the checkpoint that frees its space.
-    fn has_space_for_history(&self, view: &StateView) -> io::Result<bool> {
+    /// `Some` if only the values fit, and nothing is left to prune. The history is then omitted, or
+    /// the changes of a large delete would block the checkpoint that frees its space. The lock keeps
+    /// a checkpoint or a repair from committing history meanwhile.
+    fn check_space(&self, view: &StateView) -> io::Result<Option<LockGuard<'_, Collector>>> {
         let check = |bytes| disk::check_free_space(&*self.dir.disk, &self.dir.path, bytes);
-        let is_pruned = self.snapshot().is_none_or(|it| it.tables.history.is_empty());
-        match check(view.unflushed_bytes()) {
-            Err(error) if is_pruned && disk::is_full(&error) => {
-                check(view.values().unflushed_bytes()).map(|()| false)
-            }
-            checked => checked.map(|()| true),
+        let Err(error) = check(view.unflushed_bytes()) else { return Ok(None) };
+        let writer = lock(&self.writer);
+        if !disk::is_full(&error) || self.snapshot().is_some_and(|it| !it.tables.history.is_empty())
+        {
+            return Err(error);
         }
+        check(view.values().unflushed_bytes()).map(|()| Some(writer))
     }
 
     /// Values that were just written are likely to be read, and replaced ones are not.

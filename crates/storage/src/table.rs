@@ -22,8 +22,11 @@ use crate::block::{Block, put_record};
 use crate::directory::{Directory, File, FileKind, FileWriter};
 use crate::manifest::{TableMeta, invalid};
 
-/// Only a block with a single record is longer, before compression.
+/// Only a block with a single record or with long keys is longer, before compression.
 const BLOCK_BYTES: usize = 8 << 10;
+/// A block may be this many times as long as its last key. The index has that key, and is read as a
+/// whole.
+const BLOCK_BYTES_PER_KEY_BYTE: usize = 64;
 /// The first byte of the key of a value or a change. Its number follows in big endian.
 const NUMBERED: u8 = 0;
 
@@ -188,7 +191,9 @@ impl TableWriter {
     /// Adds a record whose value has these parts.
     pub(crate) fn add(&mut self, key: &[u8], value: &[&[u8]]) -> io::Result<()> {
         let length = key.len() + value.iter().map(|part| part.len()).sum::<usize>();
-        if self.block.len() + length > BLOCK_BYTES {
+        if self.block.len() + length
+            > BLOCK_BYTES.max(BLOCK_BYTES_PER_KEY_BYTE * self.last_key.len())
+        {
             self.finish_block()?;
         }
         self.block_records += 1;

@@ -264,9 +264,10 @@ impl Node {
                     .take_while(|it| it.index >= start)
                     .collect_vec()
             );
-            if view.history_start_unix_ms().is_some_and(|first| first <= index.get()) {
-                assert_eq!(view.index_at(index.get())?, expected.index_at(index.get())?);
-            }
+        }
+        let first = view.history_start_unix_ms();
+        for time in first.iter().flat_map(|first| [*first, first.midpoint(kept.end as u64)]) {
+            assert_eq!(view.index_at(time)?, expected.index_at(time)?);
         }
         Ok(())
     }
@@ -473,6 +474,25 @@ fn a_snapshot_that_does_not_fit_is_reported_until_the_node_has_caught_up() {
     node.install_from(&Node::at(&model, 20)).unwrap_err();
     assert!(node.storage.wanted_bytes(Index::new(19)) > Some(95_000));
     assert_eq!(node.storage.wanted_bytes(Index::new(20)), None);
+}
+
+#[test]
+fn a_time_before_the_history_is_refused_also_if_a_received_table_has_it() {
+    let model = Model::new((0..20).map(|number| put(number, 1)));
+    let mut node = Node::at(&model, 10);
+    node.maintain(keep(0)).and_then(|()| node.install_from(&Node::at(&model, 20))).unwrap();
+    let view = node.state.view().blocking();
+    assert_eq!(view.index_at(5), Err(ReadError::Compacted { complete_from: Index::new(10) }));
+    assert_eq!(view.index_at(10), Ok(Index::new(10)));
+}
+
+#[test]
+fn long_keys_do_not_make_the_index_of_a_table_large() {
+    let pair = |number| (Key::new(format!("{number:x>4000}")).unwrap(), Value::default());
+    let node = Node::at(&Model::new([Command::put_all((0..500).map(pair).collect())]), 1);
+    node.storage.set_cache_bytes(u64::MAX);
+    node.storage.version().tables.history[0].replaced().unwrap();
+    assert!((1..100_000).contains(&node.storage.usage().cache_bytes));
 }
 
 #[test]

@@ -14,7 +14,9 @@ use bitacora_state::{Frontier, State};
 use bytes::Bytes;
 
 use crate::directory::{FileKind, FileWriter};
-use crate::manifest::{CheckpointMeta, FileMeta, MANIFEST_MAX_BYTES, Manifest, TableMeta, invalid};
+use crate::manifest::{
+    CheckpointMeta, FileMeta, HistoryMeta, MANIFEST_MAX_BYTES, Manifest, TableMeta, invalid,
+};
 use crate::snapshot::{Checkpoint, Snapshot};
 use crate::table::Table;
 use crate::version::{TableSet, from_number};
@@ -272,23 +274,35 @@ impl Storage {
     /// This node's tables, and the parts of the received ones that follow them.
     fn join(&self, mut own: TableSet, received: &TableSet) -> TableSet {
         let end = own.end;
-        let clip = |table: &Arc<Table>, start: u64, start_index: u64| {
-            let mut meta = TableMeta {
-                start: table.meta.start.max(start),
-                is_damaged: table.is_damaged(),
-                ..table.meta
-            };
-            meta.history.start_index = meta.history.start_index.max(start_index);
+        let clip = |table: &Arc<Table>, start: u64, history| {
+            let (start, is_damaged) = (table.meta.start.max(start), table.is_damaged());
+            let meta = TableMeta { start, is_damaged, history, ..table.meta };
             Table::new(&self.dir, table.file.clone(), &meta)
         };
         let history = from_number(&received.history, end.sequence);
         if history.first().map_or(received.end.sequence, |first| first.meta.start) > end.sequence {
             (own.history, own.is_history_full) = (Vec::new(), received.is_history_full);
         }
-        own.history.extend(history.iter().map(|table| clip(table, end.sequence, end.index.get())));
+        own.history.extend(
+            history.iter().map(|table| clip(table, end.sequence, history_from(table, end))),
+        );
         own.values.extend(
-            from_number(&received.values, end.value_id).iter().map(|it| clip(it, end.value_id, 0)),
+            from_number(&received.values, end.value_id)
+                .iter()
+                .map(|it| clip(it, end.value_id, it.meta.history)),
         );
         TableSet { end: received.end, ..own }
     }
+}
+
+/// Describes the part of a history table from `start` on.
+fn history_from(table: &Table, start: Frontier) -> HistoryMeta {
+    let whole = table.meta.history;
+    if table.meta.start >= start.sequence {
+        return whole;
+    }
+    // If that change is unreadable, reads at earlier times are refused.
+    let first = table.changes(start.sequence).next().and_then(Result::ok);
+    let first_unix_ms = first.map_or(whole.last_unix_ms, |change| change.wall_unix_ms);
+    HistoryMeta { start_index: start.index.get(), first_unix_ms, ..whole }
 }
