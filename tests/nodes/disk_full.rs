@@ -359,6 +359,26 @@ fn deletes_lead_out_of_disks_that_values_have_filled() {
 }
 
 #[test]
+#[ignore = "needs root, loop devices and mkfs.ext4"]
+fn a_follower_catches_up_on_more_copies_of_a_value_than_its_disk_holds() {
+    let mut fixture = Fixture::start(&["--memory-max-bytes=256MiB", "--log-keep-bytes=1GiB"]);
+    let (cluster, mut value) = (&mut fixture.cluster, vec![0; 1 << 20]);
+    rand::fill(&mut value[..]);
+    let (leader, away) = (cluster.leader(), cluster.followers()[0]);
+    cluster.nodes[leader].send(&put("/v1/kv/big?acks=all", value.clone())).expect_status(200);
+    cluster.nodes[away].stop();
+    let copy = post("/v1/txn", r#"{"then":[{"op":"update","key":"big","lease":"0"}]}"#);
+    for _ in 0..200 {
+        let write = || (cluster.nodes[leader].send(&copy).status == 200).then_some(());
+        eventually("a write", LONG_TIMEOUT, write);
+    }
+    cluster.nodes[away].start();
+    eventually("it catches up", LONG_TIMEOUT, || {
+        (cluster.nodes[away].try_send(&get("/v1/kv/big")).ok()?.body == value).then_some(())
+    });
+}
+
+#[test]
 #[ignore = "needs root, loop devices, mkfs.ext4 and strace"]
 fn a_disk_failure_is_logged_exits_with_75_and_loses_no_acknowledged_write() {
     let mut fixture = Fixture::start(&[]);

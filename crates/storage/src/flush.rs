@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use bitacora_os::{LockGuard, disk, lock};
+use bitacora_state::snapshot::{Form, encoded_len};
 use bitacora_state::{Corruption, Frontier, StateView, ValueSink};
 use bitacora_types::Value;
 use bytes::Bytes;
@@ -14,6 +15,16 @@ use crate::directory::FileKind;
 use crate::maintenance::Collector;
 use crate::records::{add_value, write_history};
 use crate::table::{Table, TableWriter};
+
+/// A flush that only frees memory leaves room for this many more of its size: applying continues
+/// until twice as much is unflushed, and the checkpoint grows meanwhile.
+const HEADROOM_FLUSHES: u64 = 3;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    FreeMemory,
+    Checkpoint,
+}
 
 impl Storage {
     /// Whether a state has enough unflushed data for a table.
@@ -29,22 +40,26 @@ impl Storage {
     /// Writes what a view has and the tables lack. Only a checkpoint makes that durable. Blocks.
     ///
     /// # Errors
-    /// Those of the disk, or one that wraps a [`Corruption`].
+    /// Those of the disk, or one that wraps a [`Corruption`]. If the disk is too full, a checkpoint
+    /// may still fit.
     pub fn flush(&self, view: &StateView) -> io::Result<()> {
         let _flushing = lock(&self.flushing);
         let cut = lock(&self.current).cut.clone();
-        self.with_sweep(|| cut.iter().chain([view]).try_for_each(|view| self.write_tables(view)))?;
+        self.with_sweep(|| {
+            cut.iter().try_for_each(|cut| self.write_tables(cut, Purpose::Checkpoint))?;
+            self.write_tables(view, Purpose::FreeMemory)
+        })?;
         let end = self.version().tables.end;
         let _flushed = lock(&self.current).cut.take_if(|cut| cut.frontier() <= end);
         Ok(())
     }
 
-    fn write_tables(&self, view: &StateView) -> io::Result<()> {
+    fn write_tables(&self, view: &StateView, purpose: Purpose) -> io::Result<()> {
         let (start, end) = (self.version().tables.end, view.frontier());
         if end <= start {
             return Ok(());
         }
-        let without_history = self.check_space(view)?;
+        let without_history = self.check_space(view, purpose)?;
         let keeps_history = without_history.is_none();
         let mut values = Import::new(self, start.value_id, 2 * self.table_bytes);
         for id in start.value_id..end.value_id {
@@ -54,9 +69,9 @@ impl Storage {
             )?;
         }
         let values = values.into_tables()?;
-        let changes: Vec<_> = view.unflushed_changes(start.sequence).collect();
-        let history = (keeps_history && !changes.is_empty())
-            .then(|| write_history(&self.dir, (start.sequence, start.index), &changes));
+        let mut changes = view.unflushed_changes(start.sequence).peekable();
+        let history = (keeps_history && changes.peek().is_some())
+            .then(|| write_history(&self.dir, (start.sequence, start.index), changes));
         let (history, replaced) = history.transpose()?.unzip();
         self.update_cache(view, start, &replaced.unwrap_or_default());
         self.edit(|tables| {
@@ -70,15 +85,24 @@ impl Storage {
         Ok(())
     }
 
-    /// `Some` if only the values fit, and nothing is left to prune. The history is then omitted, or
-    /// the changes of a large delete would block the checkpoint that frees its space. The lock keeps
-    /// a checkpoint or a repair from committing history meanwhile.
-    fn check_space(&self, view: &StateView) -> io::Result<Option<LockGuard<'_, Collector>>> {
+    /// Leaves room for a checkpoint: only after one can the new tables be pruned and collected.
+    ///
+    /// `Some` if that fails and nothing is left to free, but the values fit. The history is then
+    /// omitted, so that applying reaches the deletes that free space. The lock keeps a checkpoint or
+    /// a repair from committing history meanwhile.
+    fn check_space(
+        &self,
+        view: &StateView,
+        purpose: Purpose,
+    ) -> io::Result<Option<LockGuard<'_, Collector>>> {
         let check = |bytes| disk::check_free_space(&*self.dir.disk, &self.dir.path, bytes);
-        let Err(error) = check(view.unflushed_bytes()) else { return Ok(None) };
+        let flushes = if purpose == Purpose::Checkpoint { 1 } else { 1 + HEADROOM_FLUSHES };
+        let needed = flushes * view.unflushed_bytes() + encoded_len(view, &[], Form::Checkpoint);
+        let Err(error) = check(needed) else { return Ok(None) };
         let writer = lock(&self.writer);
-        if !disk::is_full(&error) || self.snapshot().is_some_and(|it| !it.tables.history.is_empty())
-        {
+        let may_free =
+            self.snapshot().is_some_and(|it| !it.tables.history.is_empty() || !writer.is_idle);
+        if purpose == Purpose::FreeMemory || may_free || !disk::is_full(&error) {
             return Err(error);
         }
         check(view.values().unflushed_bytes()).map(|()| Some(writer))

@@ -245,7 +245,7 @@ impl Storage {
                 file.retired.get_or_init(|| (self.clock.monotonic(), bytes));
             }
         }
-        writer.has_changed = true;
+        (writer.has_changed, writer.is_idle) = (true, false);
         Ok(snapshot)
     }
 

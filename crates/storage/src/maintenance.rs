@@ -43,6 +43,8 @@ pub(crate) struct Collector {
     pub(crate) live: Option<RoaringTreemap>,
     /// Whether there was a commit since the last search.
     pub(crate) has_changed: bool,
+    /// Whether [`Storage::maintain`] has found nothing to do since the last commit.
+    pub(crate) is_idle: bool,
     searched_at: Duration,
     /// That search has taken the tables of which at least one part in so many is garbage.
     divisor: u64,
@@ -164,6 +166,7 @@ impl Storage {
         }
         let kept = self.version().tables.history_bytes().saturating_sub(missing);
         let kept = if is_full { kept } else { kept.max(2 * self.table_bytes) };
+        writer.is_idle = true;
         self.prune(writer, &durable, true, |_, (bytes, _)| missing > 0 && bytes > kept)
     }
 

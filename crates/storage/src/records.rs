@@ -7,6 +7,7 @@
 //!                 2                -> the ids of the replaced values, as a portable Roaring bitmap
 //! ```
 
+use std::borrow::Borrow;
 use std::io;
 use std::sync::Arc;
 
@@ -44,19 +45,21 @@ pub(crate) fn decode_value(record: &[u8]) -> Option<Value> {
 pub(crate) fn write_history(
     dir: &Arc<Directory>,
     (start, start_index): (Sequence, Index),
-    changes: &[&KeyChange],
+    changes: impl Iterator<Item = impl Borrow<KeyChange>>,
 ) -> io::Result<(Arc<Table>, RoaringTreemap)> {
     let mut table = TableWriter::create(dir, FileKind::History, 0)?;
     let (mut record, mut by_key, mut replaced) = (Vec::new(), Vec::new(), RoaringTreemap::new());
-    let first_unix_ms = changes.first().map_or(0, |first| first.wall_unix_ms);
-    let mut meta =
-        HistoryMeta { start_index: start_index.get(), first_unix_ms, ..HistoryMeta::default() };
-    for (change, sequence) in changes.iter().zip(start..) {
+    let mut meta = HistoryMeta { start_index: start_index.get(), ..HistoryMeta::default() };
+    for (change, sequence) in changes.zip(start..) {
+        let change = change.borrow();
+        if sequence == start {
+            meta.first_unix_ms = change.wall_unix_ms;
+        }
         change.check().map_err(io::Error::other)?;
         record.clear();
         change.encode(&mut record);
         table.add(&numbered_key(sequence), &[&record])?;
-        by_key.push((&change.key, sequence));
+        by_key.push((change.key.clone(), sequence));
         (meta.end_index, meta.last_unix_ms) = (change.index.next().get(), change.wall_unix_ms);
         if let Some(value) = change.before.as_ref().and_then(IndexEntry::reference) {
             replaced.insert(value.id);
@@ -75,7 +78,7 @@ pub(crate) fn write_history(
     replaced.serialize_into(&mut record)?;
     table.add(REPLACED, &[&record])?;
     table.meta.history = meta;
-    Ok((table.finish(start..start + changes.len() as u64)?, replaced))
+    Ok((table.finish(start..start + by_key.len() as u64)?, replaced))
 }
 
 /// The records of a history table.

@@ -11,6 +11,7 @@ use bitacora_os::lock;
 use bitacora_state::{KeyChange, LargeValue, StateView};
 use bitacora_types::Index;
 use bytes::Bytes;
+use itertools::Itertools;
 use prost::Message;
 use roaring::RoaringTreemap;
 
@@ -54,10 +55,13 @@ fn checksum(request: &RecordsRequest, records: &[Bytes]) -> u32 {
         .fold(crc32c::crc32c(&request.encode_to_vec()), |crc, it| crc32c::crc32c_append(crc, it))
 }
 
-/// The records of one damaged table, while they are gathered in memory.
+/// The records of one damaged table, while they are gathered.
 pub struct Repair {
     table: Arc<Table>,
-    records: BTreeMap<u64, Bytes>,
+    /// The records that the table still gives. They are read again for the new one.
+    readable: RoaringTreemap,
+    /// Those from the cache or from other nodes.
+    fetched: BTreeMap<u64, Bytes>,
     missing: RoaringTreemap,
     /// The records without which the table stays, because a later read of it may succeed. The
     /// others are values that only this node's history may still need.
@@ -89,20 +93,29 @@ impl Repair {
         next
     }
 
-    fn insert(&mut self, number: u64, record: Bytes) -> bool {
+    fn is_valid(&self, record: &[u8]) -> bool {
         let history = self.table.meta.history;
         let is_within =
             |it: KeyChange| (history.start_index..history.end_index).contains(&it.index.get());
-        let is_valid = if self.is_history() {
-            KeyChange::decode(&record).is_some_and(is_within)
+        if self.is_history() {
+            KeyChange::decode(record).is_some_and(is_within)
         } else {
-            decode_value(&record).is_some()
-        };
-        if is_valid {
-            self.missing.remove(number);
-            self.records.insert(number, record);
+            decode_value(record).is_some()
         }
-        is_valid
+    }
+
+    fn insert(&mut self, number: u64, record: Bytes) -> bool {
+        let is_new = self.is_valid(&record) && self.missing.remove(number);
+        self.fetched.extend(is_new.then_some((number, record)));
+        is_new
+    }
+
+    /// In the order of their numbers. Some lack if the damage has spread.
+    fn records(&self) -> impl Iterator<Item = (u64, Bytes)> {
+        let own = self.table.numbered(self.table.meta.start).flatten();
+        let fetched = self.fetched.iter().map(|(number, record)| (*number, record.clone()));
+        own.filter(|(number, _)| self.readable.contains(*number))
+            .merge_by(fetched, |own, fetched| own.0 < fetched.0)
     }
 }
 
@@ -160,16 +173,21 @@ impl Storage {
         let (missing, required) = self.needed_numbers(&table);
         let mut repair = Repair {
             table: table.clone(),
-            records: BTreeMap::new(),
+            readable: RoaringTreemap::new(),
+            fetched: BTreeMap::new(),
             missing,
             required,
             has_gained: false,
         };
         for (number, record) in table.numbered(table.meta.start).flatten() {
-            if table.meta.span().contains(&number) && !wrong.contains(number) {
-                repair.insert(number, record);
+            if table.meta.span().contains(&number)
+                && !wrong.contains(number)
+                && repair.is_valid(&record)
+            {
+                repair.readable.insert(number);
             }
         }
+        repair.missing -= &repair.readable;
         if !repair.is_history() {
             for id in repair.missing.clone() {
                 if let Some(record) = self.dir.cache.value(id).as_ref().and_then(intact_record) {
@@ -203,36 +221,38 @@ impl Storage {
         if !is_better || !self.version().tables.contains(old) {
             return Ok(false);
         }
-        self.with_sweep(|| {
-            let new = self.write_repaired(repair)?;
+        let is_replaced = self.with_sweep(|| {
+            let Some(new) = self.write_repaired(repair)? else { return Ok(false) };
             let replace =
                 |tables: &mut TableSet| tables.replace(old.file.kind, &old.meta.span(), Some(&new));
             match self.snapshot() {
                 Some(durable) => drop(self.commit(writer, durable.checkpoint.clone(), replace)?),
                 None => self.edit(replace),
             }
-            Ok(())
+            Ok(true)
         })?;
+        if !is_replaced {
+            return Ok(false);
+        }
         let (file, missing_records) = (old.file.path.display(), repair.missing.len());
         tracing::info!(event = "table_repaired", %file, missing_records, "replaced a damaged file");
         Ok(is_complete)
     }
 
-    fn write_repaired(&self, repair: &Repair) -> io::Result<Arc<Table>> {
-        let meta = &repair.table.meta;
+    /// `None` if a record that was readable no longer is.
+    fn write_repaired(&self, repair: &Repair) -> io::Result<Option<Arc<Table>>> {
+        let (meta, count) =
+            (&repair.table.meta, repair.readable.len() + repair.fetched.len() as u64);
         if repair.is_history() {
-            let changes: Vec<_> =
-                repair.records.values().filter_map(|it| KeyChange::decode(it)).collect();
+            let changes = repair.records().filter_map(|(_, record)| KeyChange::decode(&record));
             let start = (meta.start, Index::new(meta.history.start_index));
-            return Ok(write_history(&self.dir, start, &Vec::from_iter(&changes))?.0);
+            let (new, _) = write_history(&self.dir, start, changes)?;
+            return Ok((new.meta.span() == meta.span()).then_some(new));
         }
         let mut out = TableWriter::create(&self.dir, FileKind::Values, meta.file.bytes)?;
         out.meta.is_damaged = !repair.missing.is_empty();
-        repair
-            .records
-            .iter()
-            .try_for_each(|(id, record)| out.add(&numbered_key(*id), &[record]))?;
-        out.finish(meta.span())
+        repair.records().try_for_each(|(id, record)| out.add(&numbered_key(id), &[&record]))?;
+        (out.meta.records == count).then(|| out.finish(meta.span())).transpose()
     }
 
     /// Serves another node's repair from a blocking view. Blocks.

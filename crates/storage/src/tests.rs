@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bitacora_os::Os;
 use bitacora_os::fake::{ManualClock, MemDisk, TearPolicy};
+use bitacora_os::{Os, disk};
 use bitacora_state::command::txn::{Condition, KeyRange, Operand, Relation, Txn, TxnOp};
 use bitacora_state::command::{Command, Expiry, Outcome, Precondition, Proposal};
 use bitacora_state::{KeyChange, Load, ReadError, State, StateView, borrowed};
@@ -156,7 +156,10 @@ impl Node {
             });
             assert_eq!(found.map_err(io::Error::other)?, *outcome);
             if self.storage.is_flush_due(self.state.current()) {
-                self.storage.flush(self.state.current())?;
+                match self.storage.flush(self.state.current()) {
+                    Err(error) if disk::is_full(&error) => self.checkpoint()?,
+                    flushed => flushed?,
+                }
                 self.storage.attach(&mut self.state);
             }
         }
@@ -464,6 +467,20 @@ fn a_delete_whose_changes_do_not_fit_frees_the_disk() {
     node.apply(&model, 302).and_then(|()| node.checkpoint()).unwrap();
     node.restarted().check(&model).unwrap();
     assert!(node.disk.used_bytes() < TABLE_BYTES);
+}
+
+#[test]
+fn flushes_leave_room_for_the_checkpoint_after_which_their_tables_can_be_collected() {
+    let model =
+        Model::new((0..200).map(|number| put(number, 200)).chain((0..200).map(|_| put(0, 5000))));
+    let mut node = Node::at(&model, 200);
+    node.disk.set_capacity(node.disk.used_bytes() + 20 * TABLE_BYTES);
+    for _ in 0..200 {
+        if node.apply(&model, 400).is_err() {
+            node.maintain(Retention { full_free_bytes: u64::MAX, ..keep(0) }).unwrap();
+        }
+    }
+    assert_eq!((node.next(), node.check(&model)), (400, Ok(())));
 }
 
 #[test]

@@ -30,7 +30,7 @@ use self::tracker::{SpaceTracker, quorum_space_level};
 use super::control::{ControlRequest, ControlResponse, send_control_request};
 use super::followers::{DiskSpace, SpaceLevel};
 use super::raft::error::StartError;
-use super::raft::{Entry, Raft, is_write};
+use super::raft::{BlockedApply, Entry, Raft, is_write};
 use super::status::Role;
 
 /// Interval between two checks of this node's disk.
@@ -94,7 +94,12 @@ impl DiskSpaceMonitor {
         let wanted = bytes.saturating_add(VOTE_RESERVE_BYTES.min(space.segment_size_bytes / 4));
         let has_writes = || entries.iter().any(is_write);
         let shortage = space.shortage_for_entry(bytes);
-        let fits = shortage.is_none() && (now.level != SpaceLevel::Reserve || log >= wanted);
+        // The log must not take the space for which applying waits.
+        let is_waiting = now.level != SpaceLevel::Enough
+            && matches!(self.raft.blocked_apply(), Some(BlockedApply::Flush(_)));
+        let fits = shortage.is_none()
+            && !is_waiting
+            && (now.level != SpaceLevel::Reserve || log >= wanted);
         if fits || !has_writes() {
             if !entries.is_empty() {
                 space.refused_bytes.store(0, Ordering::Relaxed);

@@ -86,6 +86,8 @@ struct Shared {
     /// Held during a flush.
     flushing: tokio::sync::Mutex<()>,
     flush_due: Notify,
+    /// Each [`SnapshotBuilder`] has a clone. Only one may exist, because each announces its checkpoint.
+    builders: Arc<()>,
     blocked: Mutex<Option<BlockedApply>>,
     /// A received snapshot that openraft would install after the blocked entry.
     queued_snapshot: Mutex<Option<SnapshotFiles>>,
@@ -220,6 +222,7 @@ impl StateMachine {
             storage,
             flushing: tokio::sync::Mutex::default(),
             flush_due: Notify::new(),
+            builders: Arc::default(),
             blocked: Mutex::default(),
             queued_snapshot: Mutex::default(),
             since_snapshot: Mutex::new(since_snapshot),
@@ -294,11 +297,22 @@ impl StateMachine {
         self.last().visible_from..applied.map_or(Index::default(), |at| at.index.next())
     }
 
+    /// For a snapshot that openraft has requested.
     fn builder(&self) -> SnapshotBuilder {
+        let builder = self.begin_checkpoint();
+        *self.shared.since_snapshot() = SinceSnapshot::snapshot(&builder.view, None);
+        builder
+    }
+
+    fn begin_checkpoint(&self) -> SnapshotBuilder {
         let (view, meta) = self.view_with_snapshot_meta();
-        *self.shared.since_snapshot() = SinceSnapshot::snapshot(&view, None);
         self.shared.storage.begin_checkpoint(&view);
-        SnapshotBuilder { machine: self.clone(), view, meta }
+        SnapshotBuilder {
+            machine: self.clone(),
+            view,
+            meta,
+            _counted: self.shared.builders.clone(),
+        }
     }
 
     /// The last applied index, now and whenever it grows.
@@ -539,6 +553,7 @@ pub(crate) struct SnapshotBuilder {
     machine: StateMachine,
     view: StateView,
     meta: SnapshotMeta,
+    _counted: Arc<()>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {

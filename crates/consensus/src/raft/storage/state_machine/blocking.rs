@@ -2,6 +2,7 @@
 //! heavy or need a value that is not cached.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_os::panic::AbortOnPanicGuard;
@@ -142,9 +143,25 @@ impl StateMachine {
             match self.flush_if(|state| self.shared.storage.is_flush_overdue(state)).await {
                 Err(error) if can_retry(&error) => {
                     self.block(BlockedApply::Flush(next), error).await?;
+                    self.checkpoint_to_free_space().await?;
                 }
                 flushed => return flushed.map(|()| self.unblock()),
             }
+        }
+    }
+
+    /// openraft would start a snapshot only after the entries that wait for its space. One that is
+    /// running takes the newest state for each attempt.
+    async fn checkpoint_to_free_space(&self) -> io::Result<()> {
+        if Arc::strong_count(&self.shared.builders) > 1 {
+            return Ok(());
+        }
+        match self.begin_checkpoint().build().await {
+            Err(error) if !can_retry(&error) => {
+                self.shared.report_failure(&error);
+                Err(error)
+            }
+            _ => Ok(()),
         }
     }
 
