@@ -145,8 +145,9 @@ pub enum StoreError {
     /// was proposed.
     #[error(
         "not enough disk space: {shortage}. Free this much on the file system of the data \
-         directory, but do not delete anything inside the data directory. Or delete keys. Then writes \
-         resume automatically"
+         directory, but do not delete anything inside the data directory. While half of the \
+         reserve is free, you can also delete keys, but not undo that. Then writes resume \
+         automatically"
     )]
     DiskFull { shortage: DiskShortage },
     /// Nothing was proposed.

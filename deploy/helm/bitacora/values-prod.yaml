@@ -8,7 +8,7 @@ resources:
   requests:
     cpu: "2"
     memory: 4Gi
-  # The limit equals the request, so that the machine has enough memory when the state grows.
+  # The limit equals the request, so that the machine has enough memory when the index grows.
   limits:
     memory: 4Gi
 persistence:

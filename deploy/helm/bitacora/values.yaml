@@ -39,6 +39,7 @@ persistence:
   storageClass: ""
   # Only one pod can use the volume. ReadWriteOnce allows several pods on one machine.
   accessMode: ReadWriteOncePod
+  # Twice the values, plus twice the history, plus 1Gi. The history takes a fifth, at most 4Gi.
   size: 10Gi
 
 # Whether a pod waits until it has a machine, or a zone, of its own. Otherwise that is preferred.

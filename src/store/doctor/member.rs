@@ -364,8 +364,8 @@ fn disk_full(_: &MemberReport, report: &Report) -> CheckResult {
         Severity::Critical.finding(
             "disk_full",
             format!("the disk is full: the node accepts no writes, and {free_mib} MiB are free"),
-            "delete keys or free space on the disk, but do not delete anything inside the data \
-             directory; the node then resumes automatically",
+            "free space on the disk, but do not delete anything inside the data directory; the \
+             node then resumes automatically. docs/runbooks/BitacoraDiskLow.md has other ways",
         )
     })
 }
