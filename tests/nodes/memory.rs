@@ -2,6 +2,7 @@
 
 use std::io::Read;
 use std::net::TcpStream;
+use std::time::Duration;
 
 use serde_json::json;
 
@@ -167,7 +168,9 @@ fn a_node_with_too_much_data_says_so_and_accepts_only_deletes_until_it_has_memor
         assert!(node.send(&request).expect_status(503).text().contains("near its memory limit"));
     }
     node.shell("bitacora backup saved", 0);
-    let snapshot = node.send(&post("/v3/maintenance/snapshot", "{}")).expect_status(200);
+    // A debug build encodes these megabytes slowly.
+    let snapshot = post("/v3/maintenance/snapshot", "{}").timeout(Duration::from_mins(2));
+    let snapshot = node.send(&snapshot).expect_status(200);
     assert!(snapshot.text().len() > 70_000_000);
     node.send(&delete("/v1/kv/k0")).expect_status(200);
     let txn = r#"{"success":[{"request_delete_range":{"key":"azE="}}]}"#;
