@@ -238,10 +238,10 @@ impl Node {
                 tracing::warn!(event = "log_damaged", error, "the node restarts from its snapshot");
                 Ok(ExitReason::Restart)
             }
-            None if raft.has_unloaded_snapshot() && raft.blocked_apply().is_some() => {
+            None if raft.is_unblocked_by_restart() => {
                 tracing::warn!(
-                    event = "apply_skipped",
-                    "the node restarts from the leader's snapshot"
+                    event = "apply_restart",
+                    "applying is blocked: the node restarts from its newest snapshot"
                 );
                 Ok(ExitReason::Restart)
             }

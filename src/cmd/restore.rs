@@ -194,7 +194,7 @@ fn print_result(args: &RestoreArgs, archive: &Archive, identity: &Identity, inde
         "restored {keys} keys as of index {last} into {dir}: node {name} of the new cluster {}\n\
          {origin}\n\
          New entries follow index {index}, above all that the old cluster can have used.\n\
-         With this data, each node needs a memory limit above {} MiB.\n\
+         With this data, each node needs a memory limit of at least {} MiB.\n\
          {}\n{}",
         identity.cluster,
         (view.estimated_bytes() * MEMORY_PER_STATE_BYTE).max(MEMORY_MIN_BYTES).div_ceil(1 << 20),

@@ -96,7 +96,7 @@ fn a_snapshot_replaces_an_entry_whose_damaged_value_no_member_has_any_more() {
         (is_purged && !tables.iter().any(|table| table.exists())).then_some(())
     });
     cluster.nodes[damaged].start();
-    wait_for_log(&cluster.nodes[damaged], "apply_skipped");
+    wait_for_log(&cluster.nodes[damaged], "apply_restart");
     cluster.wait_until_ready();
     cluster.wait_all_caught_up();
     assert_eq!(cluster.nodes[damaged].send(&get("/v1/kv/n")).text(), "1");

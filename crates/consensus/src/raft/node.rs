@@ -522,6 +522,11 @@ impl Raft {
         self.inner.machine.has_unloaded_snapshot()
     }
 
+    /// After a failure: whether a start from the newest snapshot gets past the blocked entry.
+    pub fn is_unblocked_by_restart(&self) -> bool {
+        self.inner.machine.is_unblocked_by_restart()
+    }
+
     /// Starts a snapshot.
     pub(crate) async fn trigger_snapshot(&self) {
         // An error means that consensus has stopped, which `wait_for_failure` reports.

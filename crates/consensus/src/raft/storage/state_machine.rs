@@ -22,6 +22,7 @@ mod blocking;
 
 use std::io;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
@@ -88,6 +89,8 @@ struct Shared {
     flush_due: Notify,
     /// Each [`SnapshotBuilder`] has a clone. Only one may exist, because each announces its checkpoint.
     builders: Arc<()>,
+    /// Whether the newest checkpoint was written without openraft, which purges only up to its own.
+    has_unreported_checkpoint: AtomicBool,
     blocked: Mutex<Option<BlockedApply>>,
     /// A received snapshot that openraft would install after the blocked entry.
     queued_snapshot: Mutex<Option<SnapshotFiles>>,
@@ -223,6 +226,7 @@ impl StateMachine {
             flushing: tokio::sync::Mutex::default(),
             flush_due: Notify::new(),
             builders: Arc::default(),
+            has_unreported_checkpoint: AtomicBool::new(false),
             blocked: Mutex::default(),
             queued_snapshot: Mutex::default(),
             since_snapshot: Mutex::new(since_snapshot),
@@ -582,6 +586,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             }
         };
         let shared = &self.machine.shared;
+        shared.has_unreported_checkpoint.store(false, Ordering::Relaxed);
         shared.since_snapshot().completed_at = Some(shared.context.os.clock.monotonic());
         tracing::info!(
             event = "snapshot_created",

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bitacora_os::panic::AbortOnPanicGuard;
@@ -151,18 +152,32 @@ impl StateMachine {
     }
 
     /// openraft would start a snapshot only after the entries that wait for its space. One that is
-    /// running takes the newest state for each attempt.
+    /// running takes the newest state for each attempt. Fails if only a restart frees more.
     async fn checkpoint_to_free_space(&self) -> io::Result<()> {
         if Arc::strong_count(&self.shared.builders) > 1 {
             return Ok(());
         }
+        let is_unreported = &self.shared.has_unreported_checkpoint;
         match self.begin_checkpoint().build().await {
+            Ok(_) => {
+                is_unreported.store(true, Ordering::Relaxed);
+                Ok(())
+            }
+            Err(error) if disk::is_full(&error) && is_unreported.load(Ordering::Relaxed) => {
+                Err(io::Error::other("the node restarts to purge its log"))
+            }
             Err(error) if !can_retry(&error) => {
                 self.shared.report_failure(&error);
                 Err(error)
             }
-            _ => Ok(()),
+            Err(_) => Ok(()),
         }
+    }
+
+    /// After a failure: whether applying is blocked, and openraft does not know the newest snapshot.
+    pub(crate) fn is_unblocked_by_restart(&self) -> bool {
+        let is_unreported = self.shared.has_unreported_checkpoint.load(Ordering::Relaxed);
+        self.blocked().is_some() && (is_unreported || self.has_unloaded_snapshot())
     }
 
     /// Applies an entry to a clone, until all its reads succeed. No other entry changes the state
