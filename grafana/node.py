@@ -203,18 +203,18 @@ def state(dashboard):
         soft_max=1,
     )
     dashboard.graph(
-        "Time in flushes",
-        "Share of the time in which new values and changes are written to tables. Near 100 %, "
-        "writes wait for the disk.",
+        "Flush duration",
+        "Average time to write new values and changes to tables. If flushes lag, writes wait.",
         [
             Query(
-                f"rate(bitacora_flush_duration_seconds_sum{{{NODE}}}[$__rate_interval])",
+                f"rate(bitacora_flush_duration_seconds_sum{{{NODE}}}[$__rate_interval])"
+                f" / (rate(bitacora_flush_duration_seconds_count{{{NODE}}}[$__rate_interval]) > 0)",
                 "{{instance}}",
             )
         ],
-        "percentunit",
+        "s",
         w=6,
-        soft_max=0.1,
+        empty="no flush in this range",
     )
     dashboard.graph(
         "Top writers",
