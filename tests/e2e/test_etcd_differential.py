@@ -16,7 +16,7 @@ from dataclasses import dataclass
 import grpc
 import pytest
 from google.protobuf.message import Message
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from cluster import Cluster, eventually
@@ -159,6 +159,7 @@ class Session:
         self.revisions = [client.call("KV/Put", key=MARKER).header.revision]
         client.call("KV/Compact", revision=self.revisions[0], physical=True)
         self.events = collections.defaultdict(list)
+        self.compacted_watches = set()
         self.watches = Stream(client, "Watch/Watch")
         self.keep_alives = Stream(client, "Lease/LeaseKeepAlive")
         self.run("watch", {"key": MARKER, "watch_id": MARKER_WATCH})
@@ -186,7 +187,9 @@ class Session:
     def send(self, method, request):
         if method == "watch":
             self.watches.send(create_request=request)
-            return self.receive_until(lambda response: response.created)
+            created = self.receive_until(lambda response: response.created)
+            self.compacted_watches.discard(created.watch_id)
+            return created
         if method == "cancel":
             return self.watches.send(cancel_request=request)
         if method == "Lease/LeaseKeepAlive":
@@ -196,6 +199,14 @@ class Session:
 
     def receive_until(self, is_last, **timeout):
         while not is_last(response := self.watches.receive(**timeout)):
+            if response.compact_revision:
+                # As Go's client does. Until then, etcd keeps the watch and reports no progress.
+                self.watches.send(cancel_request={"watch_id": response.watch_id})
+                self.compacted_watches.add(response.watch_id)
+                # Only bitacora gives one, as docs/reference/etcd.md says.
+                response.ClearField("cancel_reason")
+            elif response.canceled and response.watch_id in self.compacted_watches:
+                continue
             events = self.events[response.watch_id]
             events += response.events
             if response.canceled:
@@ -273,6 +284,13 @@ def clients(tools_env, workdir):
 @pytest.mark.timeout(20 * 60)
 @settings(
     max_examples=SEQUENCES, deadline=None, database=None, suppress_health_check=list(HealthCheck)
+)
+@example(
+    sequence=[
+        *[("KV/Put", {"key": b"a"})] * 2,
+        ("KV/Compact", {"revision": Revision(age=0), "physical": True}),
+        ("watch", {"key": b"a", "start_revision": Revision(age=3)}),
+    ]
 )
 @given(sequence=st.lists(calls, min_size=1, max_size=10) | st.lists(calls, min_size=25))
 def test_responses_errors_and_events_are_those_of_etcd(clients, sequence):
