@@ -3,8 +3,11 @@
 //! never report it for another node.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bitacora_consensus::raft::snapshot::inspect::newest_snapshot_index;
+use bitacora_os::Os;
 use bitacora_os::disk::Disk;
 use bitacora_os::fake::{MemDisk, TearPolicy};
 use bitacora_types::{Index, RaftId};
@@ -14,7 +17,6 @@ use tokio::time::Instant;
 use crate::run::Simulation;
 
 const LOG_DIR: &str = "/data/log";
-const SNAPSHOT_DIR: &str = "/data/snapshots";
 /// Earlier faults end by themselves within this time.
 const QUIESCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time until the node has rejoined under a new id. Includes the time that a leader
@@ -138,7 +140,6 @@ fn last_index(disk: &MemDisk) -> Option<Index> {
     if matches!(log.verdict, bitacora_wal::Verdict::Refused(_)) {
         return None;
     }
-    let snapshots = disk.list(Path::new(SNAPSHOT_DIR)).unwrap();
-    let index = |name: String| Some(Index::new(name.split_once('-')?.0.parse().ok()?));
-    log.last.max(log.purged).max(snapshots.into_iter().filter_map(index).max())
+    let os = Os { disk: Arc::new(disk.clone()), ..Os::system() };
+    log.last.max(log.purged).max(newest_snapshot_index(&os, Path::new("/data")))
 }
