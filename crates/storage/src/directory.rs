@@ -80,6 +80,11 @@ impl Directory {
         Self { disk, path, cache, value_reads, files, next_number, is_writable }
     }
 
+    /// Unlimited if the file system does not say.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.disk.space(&self.path).map_or(u64::MAX, |space| space.free)
+    }
+
     fn names(&self) -> io::Result<Vec<String>> {
         match self.disk.list(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),

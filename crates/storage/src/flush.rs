@@ -98,14 +98,15 @@ impl Storage {
         let check = |bytes| disk::check_free_space(&*self.dir.disk, &self.dir.path, bytes);
         let flushes = if purpose == Purpose::Checkpoint { 1 } else { 1 + HEADROOM_FLUSHES };
         let needed = flushes * view.unflushed_bytes() + encoded_len(view, &[], Form::Checkpoint);
-        let free = self.dir.disk.space(&self.dir.path).map_or(u64::MAX, |space| space.free);
+        let free = self.dir.free_bytes();
         if free >= needed {
             return check(view.unflushed_bytes()).map(|()| None);
         }
+        if purpose == Purpose::FreeMemory {
+            return Err(disk::no_space_error(needed, free));
+        }
         let writer = lock(&self.writer);
-        let may_free =
-            self.snapshot().is_some_and(|it| !it.tables.history.is_empty() || !writer.is_idle);
-        if purpose == Purpose::FreeMemory || may_free {
+        if self.snapshot().is_some_and(|it| !it.tables.history.is_empty() || !writer.is_idle) {
             return Err(disk::no_space_error(needed, free));
         }
         check(view.values().unflushed_bytes()).map(|()| Some(writer))

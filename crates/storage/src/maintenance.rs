@@ -138,18 +138,16 @@ impl Storage {
 
     /// Takes one step to free space. False if there is nothing to do now. Blocks.
     pub fn maintain(&self, retention: &Retention) -> io::Result<bool> {
-        let free_bytes =
-            || self.dir.disk.space(&self.dir.path).map_or(u64::MAX, |space| space.free);
         let wanted_bytes = lock(&self.current).wanted.map_or(0, |(bytes, _)| bytes);
         let full_bytes = retention.full_free_bytes.max(wanted_bytes);
         let overdue = self.clock.monotonic().checked_sub(READER_GRACE);
-        self.dir.sweep(overdue.filter(|_| free_bytes() < full_bytes))?;
+        self.dir.sweep(overdue.filter(|_| self.dir.free_bytes() < full_bytes))?;
         let writer = &mut lock(&self.writer);
         let Some(durable) = self.snapshot() else { return Ok(false) };
         if self.prune_to_limits(writer, &durable, retention)? {
             return Ok(true);
         }
-        let free = free_bytes().saturating_add(self.dir.retired_bytes());
+        let free = self.dir.free_bytes().saturating_add(self.dir.retired_bytes());
         let (is_full, missing) =
             (free < full_bytes, retention.low_free_bytes.max(full_bytes).saturating_sub(free));
         let divisor = match missing {

@@ -194,7 +194,7 @@ impl IncomingSnapshot {
         let dir = &self.storage.dir;
         // An earlier attempt may have left files.
         dir.sweep(None)?;
-        let free = dir.disk.space(&dir.path).map_or(u64::MAX, |space| space.free);
+        let free = dir.free_bytes();
         let mut needed: u64 = self.parts.iter().map(|part| part.meta.file.bytes).sum();
         self.parts.retain(|part| {
             let is_surplus = part.kind == FileKind::History && needed > free / 8 * 7;

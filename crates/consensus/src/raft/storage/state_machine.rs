@@ -506,6 +506,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         // For openraft, this is like a crash just after the commit.
         let state =
             state.ok_or_else(|| io::Error::other("the node restarts to load a snapshot"))?;
+        shared.has_unreported_checkpoint.store(false, Ordering::Relaxed);
         let now = shared.context.os.clock.monotonic();
         *shared.since_snapshot() = SinceSnapshot::snapshot(&state.view(), Some(now));
         let before = {
@@ -548,6 +549,9 @@ impl SnapshotBuilder {
         let built = built.map_err(io::Error::other).and_then(|result| result);
         let shared = &self.machine.shared;
         shared.count_snapshot(SnapshotOp::Create, OkOrError::from_result(&built), started);
+        if let Some(error) = built.as_ref().err().filter(|error| !can_retry(error)) {
+            shared.report_failure(error);
+        }
         built
     }
 }
@@ -579,10 +583,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
                     // deleted since.
                     *self = self.machine.builder();
                 }
-                Err(error) => {
-                    self.machine.shared.report_failure(&error);
-                    return Err(error);
-                }
+                Err(error) => return Err(error),
             }
         };
         let shared = &self.machine.shared;

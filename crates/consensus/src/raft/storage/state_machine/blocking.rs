@@ -166,11 +166,8 @@ impl StateMachine {
             Err(error) if disk::is_full(&error) && is_unreported.load(Ordering::Relaxed) => {
                 Err(io::Error::other("the node restarts to purge its log"))
             }
-            Err(error) if !can_retry(&error) => {
-                self.shared.report_failure(&error);
-                Err(error)
-            }
-            Err(_) => Ok(()),
+            Err(error) if can_retry(&error) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 
