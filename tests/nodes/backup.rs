@@ -428,15 +428,17 @@ fn try_partial_download(node: &Node, upto: usize) -> Option<(usize, Vec<u8>)> {
 fn a_backup_that_is_not_read_is_aborted_before_its_old_keys_exceed_the_budget() {
     let cluster = Cluster::start(1, &["--memory-max-bytes", "134217728"]);
     let node = &cluster.nodes[0];
-    let fill = || {
-        (0..30)
-            .for_each(|it| drop(node.send(&support::cluster::index_filler(it)).expect_status(200)))
-    };
-    fill();
+    for prefix in 0..30 {
+        node.send(&support::cluster::index_filler(prefix)).expect_status(200);
+    }
     let mut stream = TcpStream::connect(("127.0.0.1", node.port)).unwrap();
     stream.write_all(&get("/v1/backup").encode()).unwrap();
     stream.read_exact(&mut [0; 1]).unwrap();
-    fill();
+    // Large writes would be refused while the backup holds most of this client's share.
+    for prefix in 0..30 {
+        let delete = format!(r#"{{"then":[{{"op":"delete","prefix":"{prefix}/"}}]}}"#);
+        node.send(&post("/v1/txn", delete)).expect_status(200);
+    }
     eventually("the backup is aborted", WAIT_TIMEOUT, || {
         node.log_text().contains("backup_aborted").then_some(())
     });
