@@ -379,6 +379,38 @@ fn a_follower_catches_up_on_more_copies_of_a_value_than_its_disk_holds() {
 }
 
 #[test]
+#[ignore = "needs root, loop devices and mkfs.ext4"]
+fn a_blocked_follower_purges_its_log_to_make_room_for_a_checkpoint() {
+    let memory = ["--memory-max-bytes=256MiB", "--log-keep-bytes=1GiB"];
+    let space = ["--segment-size-bytes=1MiB", "--disk-reserve-bytes=8MiB"];
+    let dir = disk::image_dir();
+    let disk = LoopDisk::create(dir.path(), "small");
+    let mut cluster = Cluster::unstarted(3, &[memory, space].concat());
+    cluster.nodes[2].set_data_dir(&disk.data_dir());
+    cluster.nodes.iter_mut().for_each(Node::start);
+    cluster.wait_until_ready();
+    let write = |cluster: &Cluster, request: &http::Request| {
+        let send = || (cluster.nodes[0].send(request).status == 200).then_some(());
+        eventually("a write", LONG_TIMEOUT, send);
+    };
+    // The disk has room for two checkpoints of these keys, but not for their log as well.
+    for prefix in 0..38 {
+        write(&cluster, &support::cluster::index_filler(prefix));
+    }
+    cluster.wait_all_caught_up();
+    cluster.nodes[2].stop();
+    let mut value = vec![0; 1 << 20];
+    rand::fill(&mut value[..]);
+    write(&cluster, &put("/v1/kv/big", value.clone()));
+    let copy = post("/v1/txn", r#"{"then":[{"op":"update","key":"big","lease":"0"}]}"#);
+    (0..100).for_each(|_| write(&cluster, &copy));
+    cluster.nodes[2].start();
+    eventually("it catches up", LONG_TIMEOUT, || {
+        (cluster.nodes[2].try_send(&get("/v1/kv/big")).ok()?.body == value).then_some(())
+    });
+}
+
+#[test]
 #[ignore = "needs root, loop devices, mkfs.ext4 and strace"]
 fn a_disk_failure_is_logged_exits_with_75_and_loses_no_acknowledged_write() {
     let mut fixture = Fixture::start(&[]);
