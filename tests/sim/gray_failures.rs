@@ -45,7 +45,8 @@ async fn send(net: &Net, at: usize, method: &str, target: &str, body: String) ->
 }
 
 impl Simulation {
-    pub async fn check_gray_failure(&mut self) {
+    /// A new cluster without faults, its leader and its followers.
+    async fn start_healthy_cluster(&self) -> (Self, usize, Vec<usize>) {
         let mut plan = Plan::clone(&self.plan);
         (plan.network.loss_per_mille, plan.network.slow_one_in) = (0, 0);
         (plan.network.duplicates_per_mille, plan.state_max_bytes) = (0, 0);
@@ -62,6 +63,35 @@ impl Simulation {
         let leader = run.leader().unwrap_or_default();
         let mut others: Vec<_> = (0..run.plan.initial_members).filter(|at| *at != leader).collect();
         others.shuffle(&mut run.random);
+        (run, leader, others)
+    }
+
+    /// A follower that hears late from its leader serves no stale read, also while an earlier read
+    /// waits for its read index.
+    pub async fn check_overlapping_reads(&mut self) {
+        let (mut run, leader, others) = self.start_healthy_cluster().await;
+        let (net, follower, delay) = (run.net.clone(), others[0], self.plan.election / 4);
+        net.degrade_links([(leader, follower)], LinkFault::Delay(delay));
+        for round in 1..=4 {
+            let key = format!("/v1/kv/overlap{round}");
+            let write_and_read = async {
+                sleep(delay * round / 8).await;
+                let written = send(&net, leader, "PUT", &key, "1".to_owned()).await;
+                (written, run.get(follower, &key).await)
+            };
+            match tokio::join!(run.get(follower, &key), write_and_read).1 {
+                (200, 200) => self.net.count("overlapping reads"),
+                (200, 404) => self.report_violation("a read misses an acknowledged write".into()),
+                _ => {}
+            }
+        }
+        run.kill_nodes(&[&others[..], &[leader]].concat()).await;
+        self.net.record_event(&format!("overlapping reads: {:?}", net.digest()));
+        run.violations().into_iter().for_each(|violation| self.report_violation(violation));
+    }
+
+    pub async fn check_gray_failure(&mut self) {
+        let (mut run, leader, others) = self.start_healthy_cluster().await;
         let (name, result) = match self.plan.seed % 5 {
             0 => ("liveness: slow disks", run.slow_disks(leader, &others).await),
             1 => ("liveness: thin link", run.thin_link(leader, &others).await),

@@ -66,7 +66,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 50] = [
+const REQUIRED_COUNTERS: [&str; 51] = [
     "value_cache_misses",
     "damaged_tables_replaced",
     "old_documents_read",
@@ -75,6 +75,7 @@ const REQUIRED_COUNTERS: [&str; 50] = [
     "liveness: one way links",
     "liveness: loss by size",
     "liveness: corrupt state",
+    "overlapping reads",
     "accounts_reset",
     "changes_waited_for",
     "compactions",

@@ -53,6 +53,8 @@ pub enum LinkFault {
     NoRequests,
     /// Bodies with more bytes are lost.
     MaxSize(usize),
+    /// Its requests and responses take this much longer.
+    Delay(Duration),
 }
 
 /// A machine, as the network sees it.
@@ -328,7 +330,11 @@ impl Net {
             if lost { None } else { Some(if is_slow { delay * 50 } else { delay }) }
         };
         let Some(delay) = delay else { return false };
-        tokio::time::sleep(Duration::from_micros(delay)).await;
+        let mut delay = Duration::from_micros(delay);
+        if let Some(LinkFault::Delay(more)) = self.link_fault((from, to)) {
+            delay += more;
+        }
+        tokio::time::sleep(delay).await;
         !self.inner().cuts.contains(&(from, to))
     }
 

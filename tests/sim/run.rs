@@ -179,6 +179,7 @@ pub async fn run(plan: Plan) -> Report {
         run.check_restores(&backup).await;
     }
     Box::pin(run.check_gray_failure()).await;
+    Box::pin(run.check_overlapping_reads()).await;
     let mut counts = net.counts();
     counts.extend(from_metrics(&run.metrics));
     counts.insert("leaders", run.checks.leaders());
