@@ -195,21 +195,30 @@ impl Simulation {
         ensure(!leads_again, "the leader that could not commit leads again")
     }
 
-    /// Changes a value in memory. In half of the cases, a transaction then replaces it with another
-    /// value than on the other nodes, which only the hashes show.
-    async fn corrupt(&mut self, victims: &[usize], via: usize) -> Checked {
-        ensure(self.put(via, "1000").await == 200, "a write failed")?;
-        self.wait_until(Duration::from_secs(1), |_| false).await;
+    fn tamper_with_account(&self, victims: &[usize], value: i64) {
         for at in victims {
             self.checks.on_state_corrupted(*at);
             let (key, raft) = (Key::new("account").unwrap(), self.consensus(*at).unwrap().raft);
-            raft.tamper(|state| state.corrupt_value(&key, Value::from(9000)));
+            raft.tamper(|state| state.corrupt_value(&key, Value::from(value)));
         }
+    }
+
+    /// Changes a value in memory. In half of the cases the fault is transient, but has decided a
+    /// transaction on another key. Only the hashes show that.
+    async fn corrupt(&mut self, victims: &[usize], via: usize) -> Checked {
+        ensure(self.put(via, "1000").await == 200, "a write failed")?;
+        self.wait_until(Duration::from_secs(1), |_| false).await;
+        self.tamper_with_account(victims, 9000);
         if self.random.random() {
-            let account = |value| json!([{"key": "account", "value": value}]);
-            let txn = json!({"if": account("1000"), "then": account("0"), "else": account("1")});
+            let set = |key, value| json!([{"key": key, "value": value}]);
+            let (then, otherwise) = (set("audit", "passed"), set("audit", "failed"));
+            let txn = json!({"if": set("account", "1000"), "then": then, "else": otherwise});
             let status = send(&self.net, via, "POST", "/v1/txn", txn.to_string()).await;
             ensure(status != 400, "the transaction is not valid")?;
+            let next = |run: &Self, at| run.consensus(at).unwrap().raft.view().next_index();
+            let end = next(self, via).max(next(self, self.leader().unwrap_or(via)));
+            self.wait_until(DETECTION, |run| victims.iter().all(|at| next(run, *at) >= end)).await;
+            self.tamper_with_account(victims, 1000);
         }
         for at in victims {
             let knows =
