@@ -81,6 +81,7 @@ impl Node {
             clock: self.os.clock.clone(),
             spans,
             health: self.health.clone(),
+            stop: self.tasks.stop_token(),
         });
         let (disk, clock) = (self.log_disk(), self.os.clock.clone());
         // Not on the runtime: while the node reads a long log, it must still serve requests.

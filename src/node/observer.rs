@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bitacora_consensus::spans::ReplicationSpans;
 use bitacora_os::clock::Clock;
 use bitacora_os::disk::DiskHealth;
+use bitacora_tasks::StopToken;
 use bitacora_telemetry::Metrics;
 use bitacora_wal::WalError;
 
@@ -13,6 +14,7 @@ pub(super) struct LogObserver {
     pub clock: Arc<dyn Clock>,
     pub spans: ReplicationSpans,
     pub health: DiskHealth,
+    pub stop: StopToken,
 }
 
 impl bitacora_wal::Observer for LogObserver {
@@ -48,6 +50,10 @@ impl bitacora_wal::Observer for LogObserver {
     }
 
     fn failed(&self, first: &WalError) {
+        // A node that stops no longer waits for space. Its disk has not failed, so it may restart.
+        if first.is_disk_full() && self.stop.is_requested() {
+            return;
+        }
         self.health.report_failure(first);
         self.metrics.wal.errors.increment();
         tracing::error!(
