@@ -1,11 +1,12 @@
 //! The cache of large values and of the indexes of tables. The page cache has the other blocks.
 
+use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::sync::Arc;
 
 use bitacora_state::LargeValue;
 use quick_cache::sync::DefaultLifecycle;
-use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
+use quick_cache::{OptionsBuilder, Weighter};
 
 use crate::block::Block;
 
@@ -39,11 +40,14 @@ impl Weighter<Key, Item> for Memory {
     }
 }
 
-pub(crate) struct Cache(quick_cache::sync::Cache<Key, Item, Memory>);
+/// With a random seed, evictions would differ between two runs of a simulation. No client chooses a key.
+type FixedHasher = BuildHasherDefault<DefaultHasher>;
+
+pub(crate) struct Cache(quick_cache::sync::Cache<Key, Item, Memory, FixedHasher>);
 
 impl Cache {
     pub(crate) fn new(capacity_bytes: u64) -> io::Result<Self> {
-        // With one shard, the largest value fits, and evictions do not depend on a random hash.
+        // With one shard, the largest value fits.
         let options = OptionsBuilder::new()
             .shards(1)
             .estimated_items_capacity(ESTIMATED_ITEMS)
@@ -51,7 +55,7 @@ impl Cache {
             .weight_capacity(capacity_bytes)
             .build()
             .map_err(io::Error::other)?;
-        let (hasher, lifecycle) = (DefaultHashBuilder::default(), DefaultLifecycle::default());
+        let (hasher, lifecycle) = (FixedHasher::default(), DefaultLifecycle::default());
         Ok(Self(quick_cache::sync::Cache::with_options(options, Memory, hasher, lifecycle)))
     }
 
