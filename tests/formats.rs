@@ -15,7 +15,7 @@ use bitacora_state::command::{
     Command, DecodeError, Expiry, Format, NewToken, Precondition, Principal, Proposal, TokenChange,
     TokenExpiry, UnsupportedFormat, decode_proposal, encode_proposal,
 };
-use bitacora_state::{State, snapshot};
+use bitacora_state::{Action, EntryContent, HistoryItem, State, snapshot};
 use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Rights, Term, TokenId, Value};
 use proptest::collection::vec;
 use proptest::option;
@@ -193,7 +193,11 @@ fn golden_compaction() -> Vec<(&'static str, Proposal)> {
 fn golden_branches() -> Vec<(&'static str, Proposal)> {
     let put = |name| TxnOp::Put { key: key(name), value: value(b"valor"), lease: None };
     let then = vec![put("z"), TxnOp::Branch(vec![put("a")].into())];
-    vec![("proposal-branch.bin", proposal(Command::Txn(then.into())))]
+    let undo = Txn { kind: TxnKind::Undo(Index::new(7)), ..Txn::default() };
+    vec![
+        ("proposal-branch.bin", proposal(Command::Txn(then.into()))),
+        ("proposal-undo.bin", proposal(Command::Txn(undo))),
+    ]
 }
 
 fn golden_state() -> State {
@@ -252,9 +256,30 @@ fn snapshots_match_the_golden_files() {
 }
 
 #[test]
+fn history_items_match_the_golden_file() {
+    let mut state = golden_state();
+    let names = |names: &[&str]| names.iter().map(|it| it.parse().unwrap()).collect();
+    for action in [
+        Action::Leader("node2".parse().ok()),
+        Action::Membership { voters: names(&["node1", "node2"]), learners: names(&["node3"]) },
+    ] {
+        let at = Position { term: Term::new(4), index: state.current().next_index() };
+        state.apply(at, EntryContent::Event { wall_unix_ms: 9, action }).unwrap();
+    }
+    let mut all = Vec::new();
+    for item in state.current().unflushed_items(0) {
+        let mut bytes = Vec::new();
+        item.encode(&mut bytes);
+        assert_eq!(HistoryItem::decode(&bytes).as_ref(), Some(item));
+        all.extend(u32::try_from(bytes.len()).unwrap().to_le_bytes().into_iter().chain(bytes));
+    }
+    assert_eq!(all, golden("history-items.bin", &all), "the bytes have changed");
+}
+
+#[test]
 fn the_state_hash_does_not_change() {
-    assert_eq!(State::new().current().hash().to_string(), "56ef1168b54cb41c6ffd1a7fc36663f4");
-    assert_eq!(golden_state().current().hash().to_string(), "d130b7f6b867cb542d2c1f4e096166b7");
+    assert_eq!(State::new().current().hash().to_string(), "60fa6fc7c2e93f25d3c74eadcac1af71");
+    assert_eq!(golden_state().current().hash().to_string(), "342d0fb707dd1dab4eb70094f9214abe");
 }
 
 #[test]
@@ -269,10 +294,10 @@ fn decode_errors_identify_the_invalid_field() {
     assert_eq!(decode(&|bytes| bytes[1] = 99), DecodeError::UnknownKind(99));
     assert_eq!(decode(&|bytes| bytes[17] = 4), DecodeError::UnknownPrecondition(4));
     assert_eq!(decode(&|bytes| bytes.push(0)), DecodeError::TrailingBytes(1));
-    let newer = decode(&|bytes| bytes[0] = 11).to_string();
+    let newer = decode(&|bytes| bytes[0] = 12).to_string();
     assert_eq!(
         newer,
-        "the log has format 11, but this release reads only formats up to 10. Use a newer release"
+        "the log has format 12, but this release reads only formats up to 11. Use a newer release"
     );
 }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue, Uri};
 use bitacora_config::load;
+use bitacora_state::command::{Command, Proposal, decode_proposal, encode_proposal};
 use bitacora_telemetry::TraceContext;
 use bitacora_types::{ClusterId, Key, NodeName, NodeUrl, parse_duration};
 use bytes::{Buf, Bytes};
@@ -20,7 +21,6 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use super::common::paths::KV_PREFIX;
 use super::common::proposals::messages::{self, Write, WriteResult};
 use super::http::admin::faults::parse_fault;
-use super::http::data::log_entry::txn_json;
 use super::http::data::{put, txn};
 use super::http::params::{self, Params};
 use super::server::h2_authority;
@@ -79,8 +79,9 @@ fn frame(bytes: &[u8]) {
 
 fn transaction(bytes: &[u8]) {
     let Ok(read) = txn::parse(bytes) else { return };
-    let written = serde_json::json!(txn_json(&read)).to_string();
-    assert_eq!(txn::parse(written.as_bytes()).ok(), Some(read), "a transaction: {written}");
+    let (Ok(origin), command) = ("fuzz".parse(), Command::Txn(read)) else { return };
+    let proposal = Proposal { wall_unix_ms: 0, origin, principal: None, command };
+    assert_eq!(decode_proposal(&encode_proposal(&proposal)), Ok(proposal), "a transaction");
 }
 
 fn query(bytes: &[u8]) {

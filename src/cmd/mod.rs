@@ -109,12 +109,22 @@ enum CliCommand {
     ///
     /// Example: bitacora export app/ --at 10m | bitacora import - --prune
     Import(import::ImportArgs),
-    /// Print the newest log entries; with --follow, stream new ones
+    /// Show who changed what, when, and what it was before
     ///
-    /// Example: bitacora log --from 100
+    /// Prints the newest records, the oldest of them first. A write that was rejected or repeated
+    /// says so. A token sees only the keys that it may read.
+    ///
+    /// Example: bitacora log --key app/price --since 1d --diff
     ///
     /// Example: bitacora log --follow
     Log(log::LogArgs),
+    /// Revert one write
+    ///
+    /// Puts all keys of that write back, atomically. If one of them has changed since, nothing is
+    /// written.
+    ///
+    /// Example: bitacora undo 42 --dry-run
+    Undo(log::UndoArgs),
     /// Watch keys for changes
     ///
     /// Fails over to another node if needed, without missing or repeating a change.
@@ -295,6 +305,7 @@ fn dispatch(subcommand: CliCommand) -> Result<Exit, CliError> {
             CliCommand::Export(args) => run_until_signal(export::export(args)).await,
             CliCommand::Import(args) => import::import(args).await,
             CliCommand::Log(args) => run_until_signal(log::print_log(args)).await,
+            CliCommand::Undo(args) => log::undo(args).await,
             CliCommand::Watch(args) => run_until_signal(watch::watch(args)).await,
             CliCommand::History(args) => watch::history(args).await,
             CliCommand::Lease(args) => lease::lease(args).await,

@@ -10,12 +10,13 @@ use std::time::Duration;
 use bitacora_admission::Exhausted;
 pub use bitacora_api::Outcome as WriteOutcome;
 use bitacora_consensus::error::ProposeError;
+use bitacora_os::clock::rfc3339;
 use bitacora_state::ReadError;
 use bitacora_state::command::Denied;
 use bitacora_state::command::txn::TxnError;
 use bitacora_types::{Index, Key, LeaseId, NodeName, TokenName};
 
-use super::{DiskSpace, Receipt};
+use super::{DiskSpace, Receipt, UndoError};
 
 /// Whether a response to a write with an `Idempotency-Key` comes from the log, so that each leader
 /// gives the same one. Any other response says nothing about an earlier attempt.
@@ -86,7 +87,6 @@ error_codes! {
     KeyTooLarge = 413 "key_too_large" "The key is too large";
     LeaseNotFound = 404 "lease_not_found" "There is no such lease";
     LockHeld = 409 "lock_held" "Other clients have the lock";
-    LogTrimmed = 410 "log_trimmed" "The log no longer has this index";
     MemberNotFound = 404 "member_not_found" "There is no such member";
     MethodNotAllowed = 405 "method_not_allowed" "The route does not support this method";
     NoLeader = 503 "no_leader" "No leader";
@@ -99,6 +99,7 @@ error_codes! {
     Overloaded = 503 "overloaded" "The node is overloaded";
     PermissionDenied = 403 "permission_denied" "The token does not allow this";
     PreconditionFailed = 412 "precondition_failed" "The precondition does not hold";
+    RecordNotFound = 404 "record_not_found" "There is no such record";
     RouteNotFound = 404 "route_not_found" "There is no such route";
     ShuttingDown = 503 "shutting_down" "This node is shutting down";
     StateFull = 507 "state_full" "The state is full";
@@ -108,6 +109,7 @@ error_codes! {
     TokenNotFound = 404 "token_not_found" "There is no such token";
     TxnFailed = 409 "txn_failed" "The transaction failed";
     Unauthenticated = 401 "unauthenticated" "A valid token is needed";
+    UndoRefused = 409 "undo_refused" "The write cannot be undone";
     UnknownHost = 421 "unknown_host" "The node does not know this host name";
     UnsupportedEncoding = 415 "unsupported_encoding" "The body must not be compressed";
     ValueTooLarge = 413 "value_too_large" "The value is too large";
@@ -251,15 +253,19 @@ pub enum StoreError {
     #[error("there is no such key")]
     KeyNotFound,
     #[error(
-        "this part of the log is no longer there; the log of this node begins at index {first}. \
-         Read the current data with GET /v1/kv, then follow the log from the index in the response"
+        "there is no record {0}, or the token may not read it; `bitacora log` shows the indexes"
     )]
-    LogTrimmed { first: Index },
+    RecordNotFound(Index),
+    #[error("record {0} also has keys that the token may not read; use one that may")]
+    RecordPartlyHidden(Index),
+    #[error("no key was changed. Index {0} cannot be undone: {1}")]
+    Undo(Index, UndoError),
     #[error(
-        "the changes before index {first} are no longer kept. Read at a later index, or the \
-         current keys; a watch with state=true sends them first. Older values are only in backups"
+        "the history of this node begins at index {first}{}. Older values are only in backups. \
+         Read from a later index; a watch with state=true sends the current keys first",
+        .first_unix_ms.map(|unix_ms| format!(", at {}", rfc3339(unix_ms))).unwrap_or_default()
     )]
-    Compacted { first: Index },
+    Compacted { first: Index, first_unix_ms: Option<u64> },
     #[error(
         "{0}. The node repairs it if another member has it: try again, or ask another node. \
          Otherwise overwrite or delete the key, and run bitacora doctor"
@@ -327,7 +333,9 @@ impl From<ProposeError> for StoreError {
 impl From<ReadError> for StoreError {
     fn from(error: ReadError) -> Self {
         match error {
-            ReadError::Compacted { complete_from: first } => Self::Compacted { first },
+            ReadError::Compacted { complete_from, oldest_unix_ms } => {
+                Self::Compacted { first: complete_from, first_unix_ms: oldest_unix_ms }
+            }
             ReadError::Damaged(_) => Self::Damaged(error),
             ReadError::Removed => {
                 Self::Overloaded { what: "it has pruned old values that this read needs" }
@@ -362,7 +370,9 @@ impl StoreError {
             Self::PermissionDenied(Denied::ExpiredOrRevoked) => {
                 (ErrorCode::Unauthenticated, NotApplied, None)
             }
-            Self::PermissionDenied(_) => (ErrorCode::PermissionDenied, NotApplied, None),
+            Self::PermissionDenied(_) | Self::RecordPartlyHidden(_) => {
+                (ErrorCode::PermissionDenied, NotApplied, None)
+            }
             Self::NoSuchToken(_) => (ErrorCode::TokenNotFound, NotApplied, None),
             Self::WriteIdConflict => (ErrorCode::IdempotencyKeyReused, NotApplied, None),
             Self::WriteCancelled => (ErrorCode::WriteCancelled, NotApplied, None),
@@ -374,7 +384,8 @@ impl StoreError {
             Self::BadAcks { .. } => (ErrorCode::BadAcks, NotApplied, None),
             Self::PreconditionFailed { .. } => (ErrorCode::PreconditionFailed, NotApplied, None),
             Self::LockHeld { .. } => (ErrorCode::LockHeld, NotApplied, None),
-            Self::LogTrimmed { .. } => (ErrorCode::LogTrimmed, NotApplied, None),
+            Self::RecordNotFound(_) => (ErrorCode::RecordNotFound, NotApplied, None),
+            Self::Undo(..) => (ErrorCode::UndoRefused, NotApplied, None),
             Self::Compacted { .. } => (ErrorCode::Compacted, NotApplied, None),
             Self::ReadTimeout { .. } | Self::Behind { .. } => {
                 (ErrorCode::Timeout, NotApplied, None)

@@ -21,6 +21,7 @@ mod read;
 mod retained;
 mod subscriptions;
 mod tokens;
+mod undo;
 pub(crate) mod valid_json;
 mod write;
 mod writers;
@@ -48,17 +49,16 @@ pub use self::locks::{LockRequest, lock_key_range};
 pub use self::members::{
     ChangeError, ChangePlan, ClusterHealth, Liveness, MemberStatus, MembershipChange, TransferError,
 };
-pub use self::read::{Consistency, ListPage, ListQuery, LogPage, ReadOutput};
+pub use self::read::{Consistency, ListPage, ListQuery, ReadOutput};
 pub use self::retained::RetainedValues;
 pub use self::subscriptions::{Subscriber, SubscriptionId, Topic};
+pub use self::undo::{Undo, UndoError};
 pub use self::write::{Acks, Receipt, VoterAck, WriteOptions, rejection_error};
 pub use bitacora_consensus::archive::backup::{Backup, verify_chunks};
 pub use bitacora_consensus::followers::{
     CatchUp, DiskSpace, LogSync, SnapshotProgress, SpaceLevel, VoteRecord,
 };
-pub use bitacora_consensus::raft::{
-    Ack, Activity, BlockedApply, EntryKind, LogEntry, OutcomeCapture, WriteTimeline,
-};
+pub use bitacora_consensus::raft::{Ack, Activity, BlockedApply, OutcomeCapture, WriteTimeline};
 pub use bitacora_consensus::transcript::Event;
 pub use bitacora_consensus::{Member, Members, Role, Status};
 pub use bitacora_state::{KeyChange, Load, ReadError, StateView, Token};

@@ -4,24 +4,27 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bitacora_admission::{Budget, Permit};
-use bitacora_consensus::error::{BarrierError, ReadLogError, WalError};
+use bitacora_consensus::error::BarrierError;
 use bitacora_os::lock;
 use bitacora_state::command::Outcome;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_state::{KeyChange, Load, Owner, RangeItem, ReadError, StateView, borrowed};
+use bitacora_state::{
+    HistoryItem, KeyChange, Load, Owner, RangeItem, ReadError, RecordPage, RecordScan, StateView,
+    borrowed,
+};
 use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, WriteId};
 use tokio::sync::watch;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::StoreError;
-use super::{LogEntry, Member, Route, STREAM_READ_TIMEOUT, Store};
+use super::{Member, Route, STREAM_READ_TIMEOUT, Store};
 
 /// A page ends after this many bytes of values, even below its limit. As JSON they may be six times
 /// as large.
 const PAGE_MAX_BYTES: usize = 1 << 20;
-/// Maximum bytes of a page of the log.
-const LOG_PAGE_MAX_BYTES: u64 = 256 << 10;
+/// The records of more entries are scanned on another thread.
+const INLINE_ENTRIES_MAX: u64 = 256;
 
 /// Pauses before a read barrier is tried again.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(2);
@@ -94,15 +97,6 @@ pub struct ListPage {
     pub next: Option<Key>,
     /// The state's revision, if it is the current state.
     pub revision: Option<Index>,
-}
-
-/// A page of the log.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct LogPage {
-    /// The entries, in order.
-    pub entries: Vec<LogEntry>,
-    /// The index after the last entry.
-    pub next: Index,
 }
 
 /// The changes of a key.
@@ -266,7 +260,6 @@ impl Store {
             return Ok(read.map(|view| ListPage { revision: Some(view.revision()), ..page }));
         };
         let view = self.view();
-        view.check_not_compacted(at)?;
         let value = page(&view, view.range_at(at, &query.keys)?, query)?;
         Ok(ReadOutput { value, index: Some(at), staleness: None })
     }
@@ -276,10 +269,14 @@ impl Store {
         self.view().index_at(unix_ms)
     }
 
-    /// The index of the first of the newest `count` entries; `None` if the log has no more.
-    pub fn log_tail_start(&self, count: u64) -> Option<Index> {
-        let start = Index::new(self.next_index().get().saturating_sub(count));
-        (start > self.inner.consensus.raft.log_start()).then_some(start)
+    /// The first entry that is not before this time, or else the next one.
+    pub fn index_from(&self, unix_ms: u64) -> Result<Index, ReadError> {
+        self.view().index_from(unix_ms)
+    }
+
+    /// The first entry after this time, or else the next one.
+    pub fn index_after(&self, unix_ms: u64) -> Result<Index, ReadError> {
+        self.view().index_after(unix_ms)
     }
 
     /// The current state, which later writes do not change. Call [`Store::read_barrier`] first.
@@ -407,48 +404,30 @@ impl Store {
         staleness
     }
 
-    /// Whether [`Store::read_log`] needs no disk from this index on.
-    pub fn is_log_cached(&self, from: Option<Index>) -> bool {
-        let raft = &self.inner.consensus.raft;
-        raft.is_log_cached(from.unwrap_or_else(|| raft.log_start()))
-    }
-
-    /// Committed entries of this node's log from index `from` on, or from the first one. Blocks
-    /// unless [`Store::is_log_cached`].
-    ///
-    /// # Errors
-    /// [`StoreError::LogTrimmed`] if the log no longer has `from`.
-    pub fn read_log(&self, from: Option<Index>, limit: u64) -> Result<LogPage, StoreError> {
-        let mut start = from.unwrap_or_else(|| self.inner.consensus.raft.log_start());
-        loop {
-            match self.log_from(start, limit) {
-                // The log was trimmed after its start was read. The loop ends, because each turn
-                // begins at a higher index.
-                Err(StoreError::LogTrimmed { first }) if from.is_none() && first > start => {
-                    start = first;
-                }
-                page => return page,
-            }
+    /// See [`StateView::records`]. The caller must charge the page before it awaits anything.
+    pub async fn read_records(
+        &self,
+        budget: &Budget,
+        scan: RecordScan,
+        is_wanted: impl Fn(&HistoryItem) -> bool + Send + 'static,
+    ) -> Result<RecordPage, StoreError> {
+        budget.wait_for_memory().await?;
+        let behind = self.next_index().get().saturating_sub(scan.indexes.start.get());
+        match (behind <= INLINE_ENTRIES_MAX).then(|| self.view().records(&scan, &is_wanted)) {
+            None | Some(Err(ReadError::NotCached)) => {}
+            Some(page) => return Ok(page?),
         }
-    }
-
-    fn log_from(&self, from: Index, limit: u64) -> Result<LogPage, StoreError> {
-        let read = self.inner.consensus.raft.read_log(from, limit, LOG_PAGE_MAX_BYTES);
-        let entries = read.map_err(|error| match error {
-            ReadLogError::Trimmed { first } => StoreError::LogTrimmed { first },
-            // The log was trimmed before the read.
-            ReadLogError::Wal(WalError::Purged { upto }) => {
-                StoreError::LogTrimmed { first: upto.next() }
-            }
-            ReadLogError::Stopping => StoreError::ShuttingDown,
-            ReadLogError::Wal(_) | ReadLogError::Codec(_) | ReadLogError::Proposal(_) => {
-                // The node continues. It stops only when it needs the corrupt entry itself.
-                tracing::error!(event = "log_unreadable", %error, "a client cannot read the log");
-                StoreError::Internal { reason: error.to_string() }
-            }
-        })?;
-        let next = entries.last().map_or(from, |entry| entry.position.index.next());
-        Ok(LogPage { entries, next })
+        let charged = budget.clone();
+        let read = move |store: &Self| {
+            let _reading = lock(&store.inner.uncharged_read);
+            // Other pages may have taken the memory while this one has waited for its turn.
+            charged.admit()?;
+            let page = store.view().records(&scan, is_wanted)?;
+            let permit = charged.overdraw(page.items.iter().map(HistoryItem::memory_len).sum());
+            Ok::<_, StoreError>((page, permit))
+        };
+        let deadline = Instant::now() + STREAM_READ_TIMEOUT;
+        Ok(Box::pin(self.run_blocking(budget, deadline, read)).await??.0)
     }
 
     /// A receiver that has the last applied index.

@@ -68,7 +68,7 @@ pub(super) struct Registry {
     next: Index,
     /// The entries from `next` to this index are being matched.
     end: Index,
-    /// How many of their changes are done.
+    /// How many of their items are done.
     matched: usize,
     /// Whether more entries are applied than matched.
     is_behind: bool,
@@ -117,16 +117,18 @@ impl Registry {
     fn match_entries(&mut self, state: &StateView, steps: &mut usize) -> Option<()> {
         let (from, end) = (self.next, self.end);
         self.wake(&Topic::log(), from, steps)?;
-        let Some(changes) = state.recent_changes(from, self.matched) else {
+        let Some(items) = state.recent_items(from, self.matched) else {
             // Their readers find the changes on disk.
             return self.wake(&KeyRange::all().into(), from, steps);
         };
-        for change in changes.take_while(|change| change.index < end) {
+        for item in items.take_while(|item| item.index() < end) {
             if self.idle.is_empty() {
                 break;
             }
             *steps = steps.checked_sub(1)?;
-            self.wake(&KeyRange::from(&change.key).into(), change.index, steps)?;
+            if let Some(change) = item.as_change() {
+                self.wake(&KeyRange::from(&change.key).into(), change.index, steps)?;
+            }
             self.matched += 1;
         }
         Some(())

@@ -275,15 +275,13 @@ fn the_log_has_every_entry_in_order_in_pages_and_tails() {
     }
     let kinds: Vec<&str> = whole.iter().map(|entry| entry["kind"].as_str().unwrap()).collect();
     assert_eq!(kinds[0], "membership");
-    assert_eq!(kinds[kinds.len() - 4..], ["put", "put", "write", "delete"]);
+    assert_eq!(kinds[kinds.len() - 4..], ["write"; 4]);
     let [put_a, put_b, write, delete_a] = &whole[whole.len() - 4..] else { panic!() };
-    assert_eq!((&put_a["key"], &put_a["value"]), (&json!("a"), &json!("1")));
-    assert_eq!((&put_b["key"], &put_b["value_base64"]), (&json!("b"), &json!("//4=")));
-    let number = json!({"key": "d", "value": "4", "content_type": "application/json"});
-    let pairs = json!([{"key": "c", "value": "3"}, number]);
-    assert_eq!(write["pairs"], pairs);
-    assert_eq!(delete_a["key"], "a");
-    assert!(whole[whole.len() - 1]["time_ms"].is_u64());
+    assert_eq!(put_a["changes"][0]["value"], "1");
+    assert_eq!(put_b["changes"][0]["value_base64"], "//4=");
+    assert_eq!(write["changes"][1]["content_type"], "application/json");
+    assert_eq!(delete_a["changes"][0]["prev"]["value"], "1");
+    assert!(whole.iter().all(|record| record["time_ms"].as_u64() > Some(0)));
     // `from` and `limit` set the bounds of a page.
     let page = node.send(&get("/v1/log?from=1&limit=2")).expect_status(200);
     assert_eq!(page.header("content-type"), Some("application/x-ndjson"));
@@ -298,7 +296,7 @@ fn the_log_has_every_entry_in_order_in_pages_and_tails() {
     let next =
         |target: &str| node.send(&get(target)).expect_status(200).header_u64("Bitacora-Next-Index");
     let put_a = put_a["index"].as_u64().unwrap();
-    assert_eq!(next("/v1/log?prefix=a&limit=1"), delete_a["index"].as_u64());
+    assert_eq!(next("/v1/log?prefix=a&limit=1"), Some(put_a + 1));
     assert_eq!(
         next("/v1/log?prefix=other"),
         Some(last + 1),
@@ -320,7 +318,10 @@ fn the_log_has_every_entry_in_order_in_pages_and_tails() {
         let StreamItem::Entry(entry) = tail.next(WAIT_TIMEOUT).unwrap() else {
             panic!("the tail ended")
         };
-        assert_eq!((&entry["index"], &entry["key"]), (&json!(last + 1), &json!("later")));
+        assert_eq!(
+            (&entry["index"], &entry["changes"][0]["key"]),
+            (&json!(last + 1), &json!("later"))
+        );
     }
 }
 
@@ -378,18 +379,6 @@ const SHORT_LOG_FLAGS: [&str; 8] = [
     "65536",
 ];
 
-fn first_retained_index(node: &Node) -> Option<u64> {
-    let response = node.send(&get("/v1/log?from=0"));
-    if response.status == 200 {
-        return None;
-    }
-    assert_eq!((response.status, response.code().as_str()), (410, "log_trimmed"), "{response}");
-    let first = response.field("first_index");
-    let first = first.as_u64();
-    assert!(first.is_some(), "410 reports the first index: {response}");
-    first
-}
-
 #[test]
 #[ignore = "slow: run .ci/night slow"]
 fn the_configured_number_of_bytes_is_retained() {
@@ -410,16 +399,14 @@ fn the_configured_number_of_bytes_is_retained() {
     let last = (0..600).map(write).max().unwrap();
     let mut first = 0;
     eventually("older entries are trimmed", WAIT_TIMEOUT, || {
-        first = first_retained_index(node)?;
-        // The node may trim its log between the two requests.
-        let is_there = node.send(&get(format!("/v1/log?from={first}"))).status == 200;
-        (is_there && first > last - 200 - 2 * 50).then_some(())
+        first = node.first_log_index();
+        (first > last - 200 - 2 * 50).then_some(())
     });
     assert!(first <= last - 199, "{first} is the first that is left, {last} the last");
 }
 
 #[test]
-fn a_fully_trimmed_log_is_empty_and_reports_its_next_index() {
+fn the_records_outlive_a_fully_trimmed_log() {
     let flags = ["--snapshot-entries", "50", "--log-keep-bytes", "0"];
     let cluster = Cluster::start(1, &flags);
     let node = &cluster.nodes[0];
@@ -439,7 +426,7 @@ fn a_fully_trimmed_log_is_empty_and_reports_its_next_index() {
     eventually("the log is empty", WAIT_TIMEOUT, || {
         (at("bitacora_raft_first_log_index") == last + 1).then_some(())
     });
-    assert_eq!(node.send(&get("/v1/log")).expect_status(200).text(), "");
+    assert_eq!(node.read_log(0).len() as u64, last + 1);
 }
 
 #[test]
@@ -456,12 +443,8 @@ fn a_follower_behind_the_trimmed_log_gets_a_snapshot_while_writes_continue() {
     let load = WriteLoad::start("trim", &ports, 4);
     let leader = cluster.leader();
     let first = eventually("the log is trimmed beyond the follower", WAIT_TIMEOUT, || {
-        first_retained_index(&cluster.nodes[leader]).filter(|first| *first > behind + 1)
+        Some(cluster.nodes[leader].first_log_index()).filter(|first| *first > behind + 1)
     });
-    let page = cluster.nodes[leader].send(&get("/v1/log"));
-    let first_entry = page.expect_status(200).text();
-    let first_entry: Json = serde_json::from_str(first_entry.lines().next().unwrap()).unwrap();
-    assert!(first_entry["index"].as_u64() >= Some(first), "from= defaults to what is left");
     let before = load.acked();
     cluster.nodes[lagging].start();
     eventually("the follower caught up by a snapshot", WAIT_TIMEOUT, || {
@@ -470,7 +453,9 @@ fn a_follower_behind_the_trimmed_log_gets_a_snapshot_while_writes_continue() {
     });
     assert!(load.acked() > before, "writes continued");
     // The follower cannot have caught up from the log, which no longer has the missed entries.
-    assert!(first_retained_index(&cluster.nodes[lagging]).is_some_and(|left| left > behind + 1));
+    eventually("its log begins later", WAIT_TIMEOUT, || {
+        (cluster.nodes[lagging].first_log_index() > behind + 1).then_some(())
+    });
     eventually("writes continue", WAIT_TIMEOUT, || (load.acked() > before + 200).then_some(()));
     assert_eq!(load.refusal_reasons(), std::collections::BTreeMap::new());
     load.finish();
@@ -644,10 +629,8 @@ fn a_leader_that_must_replicate_a_corrupt_entry_exits_and_the_cluster_continues(
         cluster.nodes[leader].send(&more).expect_status(200);
     }
     corrupt_log_entry(&cluster.nodes[leader].data_dir, marker);
-    // A client that reads the corrupt entry gets an error. The node keeps running.
-    let read = cluster.nodes[leader].send(&get(format!("/v1/log?from={index}")));
-    assert_eq!((read.status, read.code().as_str()), (500, "internal"), "{read}");
-    assert!(read.text().contains("corrupt"), "{read}");
+    // Clients do not read the write-ahead log.
+    cluster.nodes[leader].send(&get(format!("/v1/log?from={index}"))).expect_status(200);
     cluster.nodes[leader].send(&get("/v1/kv/marked")).expect_status(200);
 
     // A new node needs the whole log. A returning follower would not do: the leader may have read

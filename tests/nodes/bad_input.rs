@@ -381,8 +381,17 @@ fn parameters_that_are_unknown_or_have_unknown_values_are_refused() {
         "forward=1",
     ];
     let list_cases = ["limit=0", "limit=1001", "limit=ten", "limit=-1", "keys_only=2", "from=1"];
-    let log_cases =
-        ["from=-1", "from=x", "limit=0", "limit=1001", "follow=yes", "consistency=stale", "a"];
+    let log_cases = [
+        "from=-1",
+        "since=x",
+        "author=a+b",
+        "follow&reverse",
+        "limit=0",
+        "limit=1001",
+        "follow=yes",
+        "consistency=stale",
+        "a",
+    ];
     shared().assert_unchanged(|cluster| {
         for (query, code) in write_cases {
             assert_write_refused(cluster, &put(format!("/v1/kv/k?{query}"), "v"), 400, code);

@@ -257,7 +257,7 @@ fn subcommands_work_and_return_their_exit_codes() {
 
     let log = up.run_ok(&["log", "-o", "json"]);
     let entries: Vec<Json> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert!(entries.iter().any(|entry| entry["key"] == "app/colour"), "{log}");
+    assert!(entries.iter().any(|entry| entry["changes"][0]["key"] == "app/colour"), "{log}");
     let indexes: Vec<_> = entries.iter().map(|entry| entry["index"].as_u64().unwrap()).collect();
     assert_eq!(indexes, (0..entries.len() as u64).collect::<Vec<_>>());
 

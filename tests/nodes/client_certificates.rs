@@ -135,7 +135,7 @@ fn a_certificate_reads_and_writes_all_keys_at_any_node_under_its_own_name() {
             let index = index.as_u64().unwrap();
             let entry =
                 eventually("the entry", WAIT_TIMEOUT, || node.read_log(index).into_iter().next());
-            assert_eq!(entry["token"], "cert:admin", "{entry}");
+            assert_eq!(entry["author"], "cert:admin", "{entry}");
         }
         send(delete(format!("/v1/leases/{lease}"))).expect_status(200);
         let members = send(post("/v3/cluster/member/list", "")).field("members");

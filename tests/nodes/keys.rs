@@ -69,7 +69,7 @@ fn keys_may_be_any_bytes_and_pagination_visits_all_of_them() {
     let done = node.send(&post("/v1/txn", txn.to_string())).expect_status(200);
     assert_eq!(done.field("results")[1]["item"]["value"], "new", "{done}");
     let entry = &cluster.nodes[cluster.leader()].read_log(done.field("index").as_u64().unwrap());
-    assert_eq!(entry[0]["then"][1], txn["then"][1]);
+    assert_eq!(entry[0]["changes"][0]["key_base64"], "Yf8=");
 }
 
 #[test]

@@ -408,7 +408,7 @@ fn the_journal_records_the_range_that_a_snapshot_skipped() {
     leader.prune_history(20);
     eventually("the log is trimmed", WAIT_TIMEOUT, || {
         leader.send(&put("/v1/kv/small", "v")).expect_status(200);
-        (leader.send(&get("/v1/log?from=20&limit=1")).status == 410).then_some(())
+        (leader.first_log_index() > 20).then_some(())
     });
     leader.send(&put("/v1/kv/end", "v")).expect_status(200);
     cluster.nodes[2].start();

@@ -106,7 +106,7 @@ fn an_administrator_issues_and_revokes_a_token() {
     ana.run_ok("logout");
     assert!(!ana.file("bitacora/login.json").exists());
     let log = admin.run_ok("log");
-    assert!(log.contains("create ana  (token admin)"), "{log}");
+    assert!(log.contains("admin             create token ana"), "{log}");
 }
 
 #[test]

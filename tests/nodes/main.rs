@@ -43,6 +43,7 @@ mod leases;
 mod legacy;
 mod limits;
 mod locks;
+mod logbook;
 mod login;
 mod lost_entries;
 mod membership;

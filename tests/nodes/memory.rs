@@ -62,11 +62,11 @@ fn a_snapshot_that_does_not_fit_beside_the_old_state_is_loaded_by_a_restart() {
     cluster.wait_all_caught_up();
     cluster.nodes[away].stop();
     let write = cluster.nodes[leader].send(&put("/v1/kv/small", "")).expect_status(200);
-    let missed = format!("/v1/log?limit=1&from={}", write.field("index"));
+    let missed = write.field("index").as_u64().unwrap();
     eventually("the log is purged", WAIT_TIMEOUT, || {
         // A long checkpoint is written only after the log has grown by its size.
         put_megabytes(&cluster.nodes[leader], 0..10);
-        (cluster.nodes[leader].send(&get(&missed)).status == 410).then_some(())
+        (cluster.nodes[leader].first_log_index() > missed).then_some(())
     });
     cluster.nodes[away].set_flag(MEMORY[0], MEMORY[1]);
     cluster.nodes[away].start();

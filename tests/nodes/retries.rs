@@ -162,7 +162,7 @@ fn a_cancelled_write_is_never_applied_and_a_late_cancel_reports_the_outcome() {
     );
 
     let log = leader.read_log(done.field("index").as_u64().unwrap());
-    assert_eq!((&log[0]["kind"], &log[0]["idempotency_key"]), (&json!("put"), &json!("early")));
+    assert_eq!((&log[0]["kind"], &log[0]["idempotency_key"]), (&json!("write"), &json!("early")));
     leader.send(&get("/v1/writes/early?at=1")).expect_status(400);
     for wrong in ["", "a b", "a/b", "é", "..", &"x".repeat(129)] {
         leader.send(&with_id(put("/v1/kv/a", "1"), wrong)).expect_status(400);

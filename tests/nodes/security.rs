@@ -30,7 +30,7 @@ const TOKENS: [(&str, &str); 7] = [
     ("administrator", r#""admin":true"#),
 ];
 /// Which of these tokens an endpoint accepts. An endpoint that is not here is for administrators.
-const ALLOWED_TOKENS: [(&str, &[&str]); 8] = [
+const ALLOWED_TOKENS: [(&str, &[&str]); 10] = [
     (
         "reader both all",
         &[
@@ -64,7 +64,10 @@ const ALLOWED_TOKENS: [(&str, &[&str]); 8] = [
             "POST /v1/writes/{id}/cancel",
         ],
     ),
-    ("all", &["GET /v1/log", "GET /v1/leases"]),
+    ("all", &["GET /v1/leases"]),
+    // Each token sees its own part of the log.
+    ("other reader writer both all", &["GET /v1/log"]),
+    ("other writer both", &["POST /v1/log/{index}/undo"]),
     // Each token has its own write ids, and may see its own leases.
     ("other reader writer both all", &["GET /v1/writes/{id}", "GET /v1/leases/{lease}"]),
     (
@@ -116,7 +119,7 @@ fn endpoints() -> Vec<Endpoint> {
             let more: String = more.map(|(name, value)| format!("&{name}={value}")).collect();
             let path = path.replace("{key}", "a").replace("{name}", "nobody");
             let path = path.replace("{id}", "w1").replace("{lease}", "1");
-            let path = path.replace("{call}", "kv/range");
+            let path = path.replace("{call}", "kv/range").replace("{index}", "0");
             let schema = &spec["requestBody"]["content"]["application/json"]["schema"]["$ref"];
             let schema = schema.as_str().and_then(|reference| reference.rsplit('/').next());
             let schema = &document["components"]["schemas"][schema.unwrap_or_default()];

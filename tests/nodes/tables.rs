@@ -89,10 +89,10 @@ fn a_snapshot_replaces_an_entry_whose_damaged_value_no_member_has_any_more() {
     damage(&mut cluster.nodes[damaged], 1);
     let node = &cluster.nodes[leader];
     let deletes = (0..3).map(|key| node.send(&delete(format!("/v1/kv/{key}"))).expect_status(200));
-    let missed = format!("/v1/log?limit=1&from={}", deletes.collect_vec()[0].field("index"));
+    let missed = deletes.collect_vec()[0].field("index").as_u64().unwrap();
     eventually("the values and the log are gone", WAIT_TIMEOUT, || {
         node.send(&put("/v1/kv/hot", vec![7; 1 << 20])).expect_status(200);
-        let is_purged = cluster.running().all(|it| it.send(&get(&missed)).status == 410);
+        let is_purged = cluster.running().all(|it| it.first_log_index() > missed);
         (is_purged && !tables.iter().any(|table| table.exists())).then_some(())
     });
     cluster.nodes[damaged].start();

@@ -44,16 +44,7 @@ fn a_transaction_runs_one_branch_and_reports_which_on_every_node() {
         assert_eq!(results(&again)[0]["item"]["value"], "70");
 
         let entry = &cluster.nodes[cluster.leader()].read_log(index.as_u64().unwrap())[0];
-        assert_eq!(
-            (&entry["kind"], &entry["if"]),
-            (
-                &json!("txn"),
-                &json!([
-                    {"key": from, "value": "100"}, {"key": to, "version": 0},
-                ])
-            )
-        );
-        assert_eq!(entry["else"], transfer["else"]);
+        assert_eq!(entry["changes"][0]["prev"]["value"], "100");
     }
 }
 
@@ -95,10 +86,6 @@ fn a_range_may_begin_and_end_with_any_bytes() {
         assert_eq!((&returned[0], &returned[1]), (&json!({"deleted": 2}), &json!({"deleted": 2})));
         let left = returned[2]["items"].as_array().unwrap();
         assert_eq!((left.len(), &left[0]["key_base64"]), (1, &json!("/wM=")), "{done}");
-        // The log shows a transaction as it can be sent.
-        let index = done.field("index").as_u64().unwrap();
-        let entry = &cluster.nodes[cluster.leader()].read_log(index)[0];
-        assert_eq!((&entry["if"], &entry["then"]), (&txn["if"], &txn["then"]));
     }
 }
 

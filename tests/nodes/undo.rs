@@ -113,13 +113,11 @@ fn a_time_outside_of_the_history_is_refused() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
     write(node, &put("/v1/kv/a", "1"));
-    let index = write(node, &put("/v1/kv/a", "2"))["index"].clone();
+    write(node, &put("/v1/kv/a", "2"));
     let read = |at: &str| node.send(&get(format!("/v1/kv/a?at={at}")));
     assert_eq!((read("0s").text().as_str(), read("1h").status), ("2", 404));
     assert_eq!(read("2999-01-01T00:00:00Z").code(), "bad_parameter");
-    let compact = json!({"then": [{"op": "compact", "index": index}]});
-    write(node, &post("/v1/txn", compact.to_string()));
-    assert_eq!(read("1h").code(), "compacted");
+    assert_eq!(read("2001-01-01").status, 404);
 }
 
 #[test]

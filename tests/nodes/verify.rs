@@ -134,7 +134,7 @@ fn faults_are_injected_and_observed_and_all_checks_pass() {
 #[test]
 #[ignore = "slow: run .ci/night slow"]
 fn a_cluster_that_keeps_trimming_is_checked_against_the_retained_log() {
-    let flags = ["--snapshot-entries", "20", "--log-keep-bytes", "3000"];
+    let flags = ["--snapshot-entries=20", "--log-keep-bytes=3000", "--history-max-age=1s"];
     let cluster = Cluster::start(3, &flags);
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
     // Other clients write while the logs are read.

@@ -248,7 +248,7 @@ fn a_bad_watch_is_refused_with_the_reason() {
         let response = node.send(&get(target).timeout(Duration::from_secs(5))).expect_status(400);
         assert!(response.text().contains(reason), "{target}: {response}");
     };
-    refused("/v1/watch?from=x", "from: must be a whole number");
+    refused("/v1/watch?from=x", "from: must be an index");
     refused("/v1/watch?from=1&state=true", "needs no from=");
     refused("/v1/watch?key=", "at least one byte");
     refused("/v1/watch?key=a&prefix=b", "prefix: use key for one key, or prefix");

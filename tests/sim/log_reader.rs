@@ -1,13 +1,16 @@
 //! Clients that read the log in pages, each from a random node. They must see every entry once.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::http::Request;
-use bitacora_verify::{Change, Condition, Entry, NodeLog};
+use bitacora_api::Record;
+use bitacora_verify::{Entry, NodeLog};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::client::ClientContext;
 use crate::host::derive_seed;
@@ -30,13 +33,18 @@ pub struct LogReader {
     /// The entries, in parts without gaps. A new part begins after entries that were trimmed before
     /// this client read them.
     seen: Vec<Vec<Entry>>,
+    /// The hash of each record, by index.
+    hashes: BTreeMap<u64, u64>,
+    /// The index of the applied record of each author and write id.
+    applied: BTreeMap<(String, String), u64>,
 }
 
 impl LogReader {
     pub fn new(clients: &ClientContext, number: u64) -> Self {
         let random = StdRng::seed_from_u64(derive_seed(clients.plan.seed, 0x4ead_0000 + number));
         let next = clients.history.lock().unwrap().head.log_from.unwrap_or(0);
-        Self { clients: clients.clone(), random, number, next, seen: vec![Vec::new()] }
+        let (seen, hashes, applied) = (vec![Vec::new()], BTreeMap::new(), BTreeMap::new());
+        Self { clients: clients.clone(), random, number, next, seen, hashes, applied }
     }
 
     /// Reads until the clients must stop. The second reader is slow, so that entries are trimmed
@@ -48,6 +56,7 @@ impl LogReader {
             tokio::time::sleep(Duration::from_millis(pause)).await;
             let node = self.random.random_range(0..self.clients.plan.nodes());
             self.read_page(node).await;
+            self.compare_page().await;
         }
         self
     }
@@ -84,6 +93,18 @@ impl LogReader {
         parts.map(|(part, entries)| NodeLog { node: node(part), entries }).collect()
     }
 
+    /// Reads the newest records again, backwards and from any node.
+    async fn compare_page(&mut self) {
+        let Some(last) = self.next.checked_sub(1) else { return };
+        let node = self.random.random_range(0..self.clients.plan.nodes());
+        let request = Request::get(format!("/v1/log?reverse=true&from={last}&limit=10"));
+        let response = self.clients.send_once(node, request.body(Bytes::new()).unwrap()).await;
+        let Some(response) = response.filter(|response| response.status == 200) else { return };
+        for line in response.body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+            self.check_record(&serde_json::from_slice(line).unwrap(), line);
+        }
+    }
+
     async fn read_page(&mut self, node: usize) {
         let limit = self.random.random_range(1..=PAGE_MAX);
         let request = Request::get(format!("/v1/log?from={}&limit={limit}", self.next));
@@ -102,7 +123,9 @@ impl LogReader {
         let lines = response.body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
         let mut count = 0;
         for line in lines {
-            let entry = parse_entry(&serde_json::from_slice(line).unwrap());
+            let record: Record = serde_json::from_slice(line).unwrap();
+            self.check_record(&record, line);
+            let entry = parse_entry(record);
             if entry.index != self.next {
                 self.report_violation(&format!(
                     "expected index {}, got {}",
@@ -118,6 +141,27 @@ impl LogReader {
         if count > limit {
             self.report_violation(&format!("got {count} entries with a limit of {limit}"));
         }
+    }
+
+    /// All nodes show the same bytes, and only a record that was applied has changes.
+    fn check_record(&mut self, record: &Record, line: &[u8]) {
+        let (text, hash) = (String::from_utf8_lossy(line), xxh3_64(line));
+        if *self.hashes.entry(record.index).or_insert(hash) != hash {
+            self.report_violation(&format!("another node has shown another record: {text:.300}"));
+        }
+        if record.outcome != "applied" && !record.changes.is_empty() || record.time_ms == 0 {
+            self.report_violation(&format!("a record is not valid: {text:.300}"));
+        }
+        if record.outcome == "applied" && self.is_repeated(record) {
+            self.report_violation(&format!("a write has two applied records: {text:.300}"));
+        }
+    }
+
+    fn is_repeated(&mut self, record: &Record) -> bool {
+        let Some(id) = record.idempotency_key.clone().filter(|_| record.kind != "cancel") else {
+            return false;
+        };
+        *self.applied.entry((record.author.clone(), id)).or_insert(record.index) != record.index
     }
 
     fn record(&mut self, entry: Entry) {
@@ -173,49 +217,14 @@ pub fn contiguous_suffix(mut parts: Vec<NodeLog>, last: u64) -> Vec<NodeLog> {
     parts.into_iter().take_while(joins).collect()
 }
 
-/// Converts a transaction, as `ClientContext::txn_request` and `etcd` send it.
-fn parse_txn(line: &Value) -> Change {
-    let text = |object: &Value, name: &str| object[name].as_str().unwrap().to_owned();
-    let condition = &line["if"][0];
-    let condition = match (&condition["op"], &condition["version"], &condition["modify_index"]) {
-        (_, _, Value::Number(index)) => Condition::ModifiedAt(index.as_u64().unwrap()),
-        (Value::Null, Value::Number(_), _) => Condition::Absent,
-        (_, Value::Number(_), _) => Condition::Present,
-        _ => Condition::None,
-    };
-    let then = line["then"].as_array().unwrap();
-    match then.as_slice() {
-        [one] if one["op"] == "put" => {
-            Change::Put { key: text(one, "key"), value: text(one, "value"), condition }
-        }
-        [one] => {
-            let field = if one["key"].is_string() { "key" } else { "prefix" };
-            Change::Delete { key: text(one, field), condition }
-        }
-        all => Change::Write {
-            pairs: all.iter().map(|one| (text(one, "key"), text(one, "value"))).collect(),
-        },
+/// Converts a record for the history checker.
+fn parse_entry(mut record: Record) -> Entry {
+    // The writes of `bank`, `counter`, `quota_client`, `lease_client` and `lock_client` are checked
+    // there, and so is the end of a lease.
+    let is_lock = record.changes.iter().any(|change| change.item.key.starts_with("lock-"));
+    let has_lease = record.changes.iter().any(|change| change.item.lease.is_some());
+    if record.kind != "write" || record.idempotency_key.is_some() || is_lock || has_lease {
+        record.changes.clear();
     }
-}
-
-/// Converts a line of the log for the history checker.
-fn parse_entry(line: &Value) -> Entry {
-    let text = |object: &Value, name: &str| object[name].as_str().unwrap_or_default().to_owned();
-    let entry =
-        Entry::from(serde_json::from_value::<bitacora_api::LogEntry>(line.clone()).unwrap());
-    let change = match line["kind"].as_str().unwrap() {
-        // The writes of `bank`, `counter`, `quota_client` and `lease_client`, which are checked
-        // there.
-        _ if line["idempotency_key"].is_string() => None,
-        "delete" if text(line, "key").starts_with("lock-") => None,
-        // The writes of `lock_client`, and lease expiry.
-        "txn" if line["then"][0]["op"] == "grant" => None,
-        "txn" if text(&line["then"][0], "key").starts_with("lock-") => None,
-        // It changes no key.
-        "txn" if line["then"][0]["op"] == "compact" => None,
-        "txn" if line["then"].as_array().unwrap().iter().any(|it| it["lease"].is_string()) => None,
-        "txn" => Some(parse_txn(line)),
-        _ => entry.change,
-    };
-    Entry { change, ..entry }
+    record.into()
 }

@@ -236,6 +236,7 @@ impl Watcher {
                 let mut change = change.clone();
                 change["index"] = line["index"].clone();
                 change["time_ms"] = line["time_ms"].clone();
+                change["author"] = line["author"].clone();
                 seen.push(change);
             }
         }

@@ -188,13 +188,17 @@ impl Node {
         text.lines().filter(line).map(value).sum()
     }
 
-    /// All committed entries from `from` on, read page by page. The node must not trim these
-    /// entries during the read.
+    /// The index at which the write-ahead log begins. The metric follows with a short delay.
+    pub fn first_log_index(&self) -> u64 {
+        self.metric("bitacora_raft_first_log_index", "") as u64
+    }
+
+    /// All records from `from` on, read page by page. The node must not prune them during the read.
     pub fn read_log(&self, from: u64) -> Vec<Json> {
         self.try_read_log(from).unwrap_or_else(|trimmed| panic!("{trimmed:?}"))
     }
 
-    /// All committed entries that the node still has. The node may trim its log during the read.
+    /// All records that the node still has. The node may prune its history during the read.
     pub fn read_retained_log(&self) -> Vec<Json> {
         let mut from = 0;
         loop {
@@ -208,7 +212,7 @@ impl Node {
         }
     }
 
-    /// All committed entries from `from` on, or the response that says that they were trimmed.
+    /// All records from `from` on, or the response that says that they were pruned.
     fn try_read_log(&self, from: u64) -> Result<Vec<Json>, Response> {
         let mut entries = Vec::new();
         let mut next = from;

@@ -4,7 +4,7 @@
 use std::sync::OnceLock;
 use std::time::Instant;
 
-use bitacora_api::{Item, LogEntry};
+use bitacora_api::{Item, Record};
 use bitacora_verify::{
     Action, Change, Condition, Consistency, Entry, History, NodeLog, Operation, Outcome, Scan,
     Verdict,
@@ -95,5 +95,5 @@ pub fn scan_keys(node: &Node, index: u64) -> Scan {
 
 /// Converts a line of `GET /v1/log`.
 pub fn parse_entry(line: &Json) -> Entry {
-    LogEntry::deserialize(line).unwrap().into()
+    Record::deserialize(line).unwrap().into()
 }

@@ -347,6 +347,7 @@ pub struct JsonStream {
     connection: Connection,
     text: String,
     is_sse: bool,
+    skips_bookmarks: bool,
 }
 
 /// An item of a [`JsonStream`].
@@ -358,9 +359,10 @@ pub enum StreamItem {
 }
 
 impl JsonStream {
-    /// Opens `GET /v1/log?follow=true&from=`.
+    /// Opens `GET /v1/log?follow=true&from=`, without its bookmarks.
     pub fn follow_log(port: u16, from: u64, is_sse: bool) -> io::Result<Self> {
-        Self::get(port, &format!("/v1/log?follow=true&from={from}"), is_sse)
+        let stream = Self::get(port, &format!("/v1/log?follow=true&from={from}"), is_sse)?;
+        Ok(Self { skips_bookmarks: true, ..stream })
     }
 
     /// Opens the streaming response of `GET target`.
@@ -382,7 +384,7 @@ impl JsonStream {
             false => "application/x-ndjson",
         };
         assert_eq!((head.status, head.header("content-type")), (200, Some(media)));
-        Ok(Self { connection, text: String::new(), is_sse })
+        Ok(Self { connection, text: String::new(), is_sse, skips_bookmarks: false })
     }
 
     pub fn next(&mut self, timeout: Duration) -> io::Result<StreamItem> {
@@ -395,6 +397,9 @@ impl JsonStream {
                 let (one, rest) = (one.to_owned(), rest.to_owned());
                 self.text = rest;
                 match self.parse_entry(&one) {
+                    Some(entry) if self.skips_bookmarks && entry.get("staleness_ms").is_some() => {
+                        continue;
+                    }
                     Some(entry) => return Ok(StreamItem::Entry(entry)),
                     None => continue,
                 }

@@ -72,8 +72,7 @@ pub struct Response {
     pub url: String,
     /// The body.
     pub body: Bytes,
-    /// How old the data may be, in milliseconds, if the node reports it.
-    pub staleness_ms: Option<u64>,
+    headers: HeaderMap,
 }
 
 /// A response, successful or not.
@@ -113,6 +112,11 @@ impl TransportError {
 }
 
 impl Response {
+    /// The value of a header, such as `bitacora-staleness-ms`.
+    pub fn header<T: std::str::FromStr>(&self, name: &str) -> Option<T> {
+        self.headers.get(name)?.to_str().ok()?.parse().ok()
+    }
+
     /// Parses the body as JSON.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
         serde_json::from_slice(&self.body).map_err(|error| Error::InvalidResponse {
@@ -252,9 +256,7 @@ impl Client {
             }
         };
         if (200..300).contains(&reply.status) {
-            let staleness_ms = reply.header("bitacora-staleness-ms");
-            let staleness_ms = staleness_ms.and_then(|ms| ms.parse().ok());
-            return Ok(Response { url, body: reply.body, staleness_ms });
+            return Ok(Response { url, body: reply.body, headers: reply.headers });
         }
         Err(error_from_response(url, &reply, request.kind))
     }

@@ -19,12 +19,12 @@ use bitacora_api::{InlineError, Problem};
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// A node sends something at least every 5 s. After this time without data, the connection is lost.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
-/// The errors after which the stream ends. Another node would hardly have older entries.
-const FATAL_ERROR_CODES: [&str; 2] = ["log_trimmed", "compacted"];
+/// The error after which the stream ends. Another node would hardly have older records.
+const FATAL_ERROR_CODE: &str = "compacted";
 /// The prefix of a data line in a server-sent event.
 const SSE_DATA_PREFIX: &[u8] = b"data: ";
 
-/// Changes of keys, or entries of the log, as they come.
+/// Changes of keys, or records of the log, as they come.
 pub struct Feed<T> {
     lines: ResumableStream,
     parse: fn(&[u8]) -> serde_json::Result<Vec<T>>,
@@ -39,7 +39,7 @@ impl<T> Feed<T> {
         Self { lines, parse, pending: VecDeque::new() }
     }
 
-    /// Waits for the next change or entry. Fails if no node sends anything within the client's
+    /// Waits for the next change or record. Fails if no node sends anything within the client's
     /// timeout; the next call tries to resume. This method is cancel safe.
     pub async fn next(&mut self) -> Result<T, Error> {
         loop {
@@ -108,8 +108,8 @@ impl ResumableStream {
     pub fn request(&self) -> Request {
         let mut request = self.request.clone();
         if self.next.is_some() {
-            // The initial state is requested only once.
-            request.query.retain(|(name, _)| *name != "state");
+            // These say where only the first stream begins.
+            request.query.retain(|(name, _)| !["state", "from", "since"].contains(name));
         }
         request.query("from", self.next)
     }
@@ -144,8 +144,6 @@ impl ResumableStream {
             return Err(Error::ConnectionLost { url, reason, kind: RequestKind::Read });
         };
         if !line.starts_with(SSE_DATA_PREFIX) {
-            // A node that is up to date sends a comment now and then.
-            self.deadline = self.deadline.filter(|_| !line.starts_with(b":"));
             return Ok(None);
         }
         let text = line.slice(SSE_DATA_PREFIX.len()..);
@@ -203,7 +201,7 @@ impl ResumableStream {
 /// Converts the error line with which a node closed its stream.
 fn convert_stream_error(url: String, InlineError { error, detail, .. }: InlineError) -> Error {
     let kind = RequestKind::Read;
-    if !FATAL_ERROR_CODES.contains(&error.as_str()) {
+    if error != FATAL_ERROR_CODE {
         return Error::ConnectionLost { url, reason: detail, kind };
     }
     let title = format!("{url} has ended the stream");
@@ -252,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn stream_errors_are_transient_unless_log_is_trimmed() {
+    fn stream_errors_are_transient_unless_history_is_pruned() {
         let convert_stream_error = |code: &str| {
             let stream_error = InlineError {
                 error: code.to_owned(),
@@ -262,7 +260,7 @@ mod tests {
             convert_stream_error("http://a:5000".to_owned(), stream_error)
         };
         assert!(convert_stream_error("not_ready").is_transient());
-        let gone = convert_stream_error("log_trimmed");
-        assert!(!gone.is_transient() && gone.to_string().contains("log_trimmed"), "{gone}");
+        let gone = convert_stream_error("compacted");
+        assert!(!gone.is_transient() && gone.to_string().contains("compacted"), "{gone}");
     }
 }

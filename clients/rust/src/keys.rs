@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::feed::{Feed, ResumableStream};
 use crate::lock::Lock;
 use crate::request::{Request, key_path};
-use bitacora_api::{Item, KeyChange, LogEntry, PAGE_MAX, Page, Receipt, WatchEvent};
+use bitacora_api::{Item, KeyChange, LogEvent, PAGE_MAX, Page, Receipt, WatchEvent};
 
 impl Client {
     /// The value of a key; `None` if there is no such key. Sees every write acknowledged before.
@@ -77,11 +77,22 @@ impl Client {
         self.send(&request).await?.json()
     }
 
-    /// Follows the log from index `from`. If that entry is no longer retained, the feed fails with
-    /// the code `log_trimmed`.
-    pub fn log(&self, from: u64) -> Feed<LogEntry> {
-        let request = Request::new(Method::GET, "/v1/log").query("follow", Some(true));
-        Feed::new(ResumableStream::new(self.clone(), request, Some(from)), parse_entry)
+    /// Follows the records of a prefix from index `from` on; the empty prefix also has the records
+    /// without keys. A consumer stores the index of each event together with its effect, and
+    /// continues after it. If that record is no longer retained, the feed fails with the code
+    /// `compacted`.
+    pub fn log(&self, prefix: &str, from: u64) -> Feed<LogEvent> {
+        let request = Request::new(Method::GET, "/v1/log")
+            .query("prefix", Some(prefix))
+            .query("follow", Some(true));
+        Feed::new(ResumableStream::new(self.clone(), request, Some(from)), parse_event)
+    }
+
+    /// Reverts the write with this index. Fails with the code `undo_refused` if one of its keys has
+    /// changed since.
+    pub async fn undo(&self, index: u64) -> Result<Receipt, Error> {
+        let request = Request::new(Method::POST, format!("/v1/log/{index}/undo"));
+        self.send(&request.timeout(self.timeout)).await?.json()
     }
 
     /// Watches a prefix: yields each existing key as a `put`, then every change.
@@ -103,19 +114,23 @@ fn path(key: impl AsRef<[u8]>) -> Result<String, Error> {
     key_path(key).ok_or_else(|| Error::NotSent(why.to_owned()))
 }
 
-/// The entry in a line of the log.
-fn parse_entry(line: &[u8]) -> serde_json::Result<Vec<LogEntry>> {
+fn parse_event(line: &[u8]) -> serde_json::Result<Vec<LogEvent>> {
     Ok(vec![serde_json::from_slice(line)?])
 }
 
 /// The changes in a line of a watch.
 fn changes(line: &[u8]) -> serde_json::Result<Vec<KeyChange>> {
-    let WatchEvent { index, time_ms, state, changes, .. } = serde_json::from_slice(line)?;
+    let WatchEvent { index, time_ms, author, state, changes, .. } = serde_json::from_slice(line)?;
     let state = state.into_iter().flatten().map(|item| {
         let index = item.modify_index;
         KeyChange { index, op: "put".to_owned(), item, ..KeyChange::default() }
     });
-    let changes = changes.into_iter().map(|change| KeyChange { index, time_ms, ..change });
+    let changes = changes.into_iter().map(|change| KeyChange {
+        index,
+        time_ms,
+        author: author.clone(),
+        ..change
+    });
     Ok(state.chain(changes).collect())
 }
 

@@ -80,11 +80,12 @@ pub struct KeyChange {
     pub item: Item,
     #[schemars(extend("enum" = ["put", "delete"]))]
     pub op: String,
-    /// The key before the change. Only in a history, and in a watch with `prev=true`.
+    /// The key before the change. A watch has it only with `prev=true`.
     pub prev: Option<Item>,
-    /// Only in a history. A watch has the index and the time once, in its event.
+    /// Only in a history. A record and a watch have the index, the time and the author once.
     pub index: Option<u64>,
     pub time_ms: Option<u64>,
+    pub author: Option<String>,
 }
 
 /// A line of a watch: a part of the first `state`, the `changes` of one entry, or a bookmark, which
@@ -96,6 +97,7 @@ pub struct WatchEvent {
     pub index: Option<u64>,
     /// Milliseconds since 1970, by the leader's clock.
     pub time_ms: Option<u64>,
+    pub author: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<KeyChange>,
     pub state: Option<Vec<Item>>,

@@ -1,92 +1,87 @@
-//! Entries of the log. A transaction has the form that `POST /v1/txn` accepts.
+//! The records of the logbook.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
-use crate::keys::Item;
+use crate::keys::{Item, KeyChange};
 
-/// A committed entry. `kind` decides which other fields it has.
+/// What a committed entry did. It is the same on every node.
 #[skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct LogEntry {
+pub struct Record {
     pub index: u64,
     pub term: u64,
-    pub time_ms: Option<u64>,
-    pub node: Option<String>,
-    pub token: Option<String>,
-    pub token_id: Option<String>,
-    #[schemars(extend("enum" = ["leader", "membership", "put", "delete", "write", "txn", "cancel", "upgrade", "token"]))]
+    /// Milliseconds since 1970, by the leader's clock.
+    pub time_ms: u64,
+    /// The name of a token, `cert:NAME`, `system:anonymous` or `system:cluster`.
+    pub author: String,
+    #[schemars(extend("enum" = [
+        "write", "undo", "expiry", "lease", "compaction", "read", "cancel", "upgrade", "token",
+        "leader", "membership",
+    ]))]
     pub kind: String,
-    #[serde(flatten)]
-    pub item: Item,
-    pub ttl_ms: Option<u64>,
-    /// `*` or an index. If a precondition did not hold, the entry has changed nothing.
-    pub if_match: Option<serde_json::Value>,
-    pub if_none_match: Option<String>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub pairs: Vec<Item>,
-    #[serde(flatten)]
-    pub txn: LoggedTxn,
+    #[schemars(extend("enum" = ["applied", "rejected", "duplicate"]))]
+    pub outcome: String,
+    /// Why it was rejected, for example `precondition_failed`.
+    pub reason: Option<String>,
+    /// The index of the first attempt.
+    pub duplicate_of: Option<u64>,
+    /// The index that an `undo` reverts.
+    pub undoes: Option<u64>,
+    pub idempotency_key: Option<String>,
+    /// The new `leader`.
+    pub node: Option<String>,
     pub voters: Option<Vec<String>>,
     pub learners: Option<Vec<String>>,
+    /// Of an `upgrade`.
     pub format: Option<u8>,
-    /// Of a token: `create`, `renew`, `rotate`, `revoke` or `expire`.
+    /// Of a `token`: `create`, `renew`, `rotate`, `revoke` or `expire`.
     pub action: Option<String>,
+    /// Of a `token`.
     pub name: Option<String>,
-    pub id: Option<String>,
-    pub idempotency_key: Option<String>,
+    /// If it has no changes: the keys that it would have written.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub keys: Vec<Item>,
+    /// Each with its key before and after.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<KeyChange>,
 }
 
-#[skip_serializing_none]
+/// No record is missing up to this index.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct LoggedTxn {
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub r#if: Vec<LoggedCondition>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub then: Vec<LoggedOperation>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub r#else: Vec<LoggedOperation>,
+pub struct Bookmark {
+    pub index: u64,
+    /// The age of the node's state, or null if more records follow at once.
+    #[serde(deserialize_with = "Option::deserialize")]
+    pub staleness_ms: Option<u64>,
 }
 
-#[skip_serializing_none]
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct LoggedCondition {
-    #[serde(flatten)]
-    pub target: Target,
-    #[schemars(extend("enum" = ["=", "!=", "<", ">"]))]
-    pub op: Option<String>,
-    pub number: Option<i64>,
+/// A line of a stream of records.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(untagged)]
+pub enum LogEvent {
+    Bookmark(Bookmark),
+    Record(Box<Record>),
 }
 
-#[skip_serializing_none]
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct LoggedOperation {
-    pub op: String,
-    #[serde(flatten)]
-    pub target: Target,
-    pub ttl: Option<String>,
-    pub index: Option<u64>,
-    pub amount: Option<i64>,
-    pub limit: Option<u32>,
-    pub txn: Option<LoggedTxn>,
+impl LogEvent {
+    /// A consumer that has handled this event continues after this index.
+    pub fn index(&self) -> u64 {
+        match self {
+            Self::Bookmark(bookmark) => bookmark.index,
+            Self::Record(record) => record.index,
+        }
+    }
 }
 
-/// A range or a key, with the fields that are compared or set.
-#[skip_serializing_none]
+/// What an undo would do.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Target {
-    pub prefix: Option<String>,
-    pub prefix_base64: Option<String>,
-    pub start: Option<String>,
-    pub start_base64: Option<String>,
-    pub end: Option<String>,
-    pub end_base64: Option<String>,
-    #[serde(flatten)]
-    pub item: Item,
+pub struct UndoPlan {
+    /// The index that it reverts.
+    pub undoes: u64,
+    /// `prev` is the key as it is now.
+    pub changes: Vec<KeyChange>,
 }

@@ -44,6 +44,8 @@ pub struct Extensions {
     pub actual: Option<Option<u64>>,
     /// The oldest index that the node still has.
     pub first_index: Option<u64>,
+    /// The time of that index, in milliseconds since 1970.
+    pub first_time_ms: Option<u64>,
     pub receipt: Option<Receipt>,
     pub low_space: Option<Vec<Shortage>>,
     /// The path that reports the state of the write.

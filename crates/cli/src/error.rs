@@ -93,11 +93,13 @@ impl CliError {
     /// The exit code of the command.
     pub fn exit_code(&self) -> Exit {
         match self {
-            Self::Request(Error::Refused { problem, .. }) if problem.code == "key_not_found" => {
+            Self::Request(Error::Refused { problem, .. })
+                if ["key_not_found", "record_not_found"].contains(&&*problem.code) =>
+            {
                 Exit::NotFound
             }
             Self::Request(Error::Refused { problem, .. })
-                if problem.code == "precondition_failed" =>
+                if ["precondition_failed", "undo_refused"].contains(&&*problem.code) =>
             {
                 Exit::ConditionFailed
             }

@@ -20,7 +20,9 @@ use super::output::{self, OutputFormat, escape_and_truncate, or_dash};
 
 /// The help of `--at`.
 pub(super) const AT_HELP: &str = "Read an earlier state: after a log index, this long ago (10m), \
-                                  or at a time (2026-12-31T23:59:00Z)";
+                                  on a date in UTC, or at a time (2026-12-31T23:59:00Z)";
+/// The value of options like `--at`.
+pub(super) const MOMENT: &str = "INDEX|AGE|TIME";
 
 /// The body of a write. It has no default, so a variable that is not set overwrites nothing.
 #[derive(Debug, clap::Args)]
@@ -116,7 +118,7 @@ pub struct WriteArgs {
     #[arg(long)]
     receipt: bool,
     #[command(flatten)]
-    client: ClientArgs,
+    pub(super) client: ClientArgs,
 }
 
 /// `bitacora get`.
@@ -163,7 +165,7 @@ pub struct ReadArgs {
     /// any node
     #[arg(long, value_name = "INDEX")]
     min_index: Option<u64>,
-    #[arg(long, value_name = "INDEX|AGE|TIME", help = AT_HELP)]
+    #[arg(long, value_name = MOMENT, help = AT_HELP)]
     at: Option<String>,
     #[command(flatten)]
     pub(super) client: ClientArgs,
@@ -261,7 +263,7 @@ fn json_request(path: &str) -> Request {
 
 impl WriteArgs {
     /// Sends a write and prints its receipt, with its effect in words. `None` with `--curl`.
-    async fn send(
+    pub(super) async fn send(
         &self,
         request: Request,
         body: Option<BodySource>,

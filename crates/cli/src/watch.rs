@@ -7,9 +7,9 @@ use bitacora_types::Key;
 
 use super::error::CliError;
 use super::exit::Exit;
-use super::kv::{format_key, format_value};
+use super::kv::{MOMENT, format_key, format_value};
 use super::options::ClientArgs;
-use super::output::{self, OutputFormat};
+use super::output::{self, OutputFormat, escape_and_truncate};
 
 /// `bitacora watch`.
 #[derive(Debug, clap::Args)]
@@ -19,9 +19,9 @@ pub struct WatchArgs {
     /// Watch only this key
     #[arg(long, conflicts_with = "prefix")]
     key: Option<Key>,
-    /// Index to start watching from [default: the next index]
-    #[arg(long, value_name = "INDEX")]
-    from: Option<u64>,
+    /// Start at this index, this long ago (1h), or at this date or time [default: the next index]
+    #[arg(long, value_name = MOMENT)]
+    from: Option<String>,
     /// Print the current keys first
     #[arg(long, conflicts_with = "from")]
     state: bool,
@@ -46,7 +46,7 @@ pub struct HistoryArgs {
 
 /// Prints changes as they are applied.
 pub async fn watch(args: WatchArgs) -> Result<Exit, CliError> {
-    args.client.follow_stream(args.request(), args.from, |line| args.print_event(line)).await
+    args.client.follow_stream(args.request(), None, |line| args.print_event(line)).await
 }
 
 impl WatchArgs {
@@ -54,6 +54,7 @@ impl WatchArgs {
         Request::new(Method::GET, "/v1/watch")
             .query("prefix", self.prefix.as_ref())
             .query("key", self.key.as_ref().map(Key::to_string_lossy))
+            .query("from", self.from.as_ref())
             .query("state", self.state.then_some(true))
             .query("prev", self.prev.then_some(true))
     }
@@ -95,7 +96,8 @@ pub async fn history(args: HistoryArgs) -> Result<Exit, CliError> {
 
 fn format_history(history: &History) -> String {
     let line = |change: &KeyChange| {
-        format_change(change.index.unwrap_or_default(), change.time_ms, change)
+        let line = format_change(change.index.unwrap_or_default(), change.time_ms, change);
+        format!("{line}  (by {})", escape_and_truncate(change.author.as_deref().unwrap_or("-"), 80))
     };
     let mut lines: Vec<_> = history.changes.iter().map(line).collect();
     if lines.is_empty() {
@@ -103,8 +105,7 @@ fn format_history(history: &History) -> String {
             0 => "this key has never changed".to_owned(),
             from => format!("no changes since index {from}; older ones are not retained"),
         });
-        let from = history.complete_from;
-        lines.push(format!("for a prefix, run `bitacora watch PREFIX --from {from}`"));
+        lines.push("for a prefix, run `bitacora log --prefix PREFIX`".to_owned());
     }
     lines.join("\n")
 }

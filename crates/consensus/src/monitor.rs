@@ -67,7 +67,7 @@ impl Consensus {
         raft.term.set(status.term.get());
         raft.commit_index.set(index(status.committed));
         raft.applied_index.set(index(status.applied));
-        raft.first_log_index.set(self.raft.log_start().get());
+        raft.first_log_index.set(self.raft.wal().bounds().start().get());
         raft.last_log_index.set(index(status.last));
         raft.snapshot_index.set(index(status.snapshot));
         let voters = status.voter_count();

@@ -1,11 +1,12 @@
-//! The recent changes of all keys, in memory. Older ones are only in tables, and `history` reads
+//! The items of the recent records, in memory. Older ones are only in tables, and `history` reads
 //! both.
 //!
 //! # Invariants
 //! - KC1 The changes are ordered by index. An entry has at most one change of each key. Up to
 //!   [`UNSORTED_MAX`] changes of an entry are in the order in which they were made. Otherwise they
 //!   are in the order of their keys.
-//! - KC2 No change from `complete_from` on is missing. The list may begin with a rest of
+//! - Each entry has at least one item: its changes, or else the keys that it names.
+//! - KC2 No item from `complete_from` on is missing. The list may begin with a rest of
 //!   the entry before it.
 //! - KC3 The index by key has exactly the changes of the list.
 
@@ -14,17 +15,19 @@ use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::ops::Bound::{Included, Unbounded};
 use std::ops::{Bound, Range};
+use std::sync::Arc;
 
 use bitacora_types::{Index, IndexEntry, KEY_MAX_BYTES, Key};
 use imbl::{OrdSet, Vector};
 
 use crate::command::txn::KeyRange;
 use crate::owner::Owner;
+use crate::record::{HistoryItem, RecordHeader};
 use crate::tables::Frontier;
 
-/// Memory of a change, besides its key and its values: 64 bytes in the list, about as many in the
-/// index, and 64 before the former value in its buffer.
-const CHANGE_OVERHEAD_BYTES: u64 = 192;
+/// Memory of an item, besides its key and its values: 72 bytes in the list, about as many in the
+/// index, 64 before the former value in its buffer, and the header.
+const ITEM_OVERHEAD_BYTES: u64 = 352;
 
 /// More changes of one entry are sorted by key, which finds the duplicates among them. An object
 /// for `POST /write` has no more fields, so the journal can show them in their order.
@@ -40,8 +43,7 @@ const EVICTION_BATCH_MAX: usize = 32;
 pub struct KeyChange<E = IndexEntry> {
     /// The index of the entry.
     pub index: Index,
-    /// The leader's wall clock in milliseconds since 1970. For display only.
-    pub wall_unix_ms: u64,
+    pub header: Arc<RecordHeader>,
     pub key: Key,
     /// The key before the entry; `None` if it did not exist.
     pub before: Option<E>,
@@ -63,26 +65,31 @@ impl KeyChange {
     pub fn entries(&self) -> impl Iterator<Item = &IndexEntry> {
         self.before.iter().chain(&self.after)
     }
-
-    /// Estimated memory usage, without large values.
-    pub fn estimated_bytes(&self) -> u64 {
-        let values: usize = self.entries().map(IndexEntry::memory_len).sum();
-        CHANGE_OVERHEAD_BYTES + (self.key.as_bytes().len() + values) as u64
-    }
 }
 
-/// The number of a change: how many the cluster had before it.
+/// Estimated memory usage, without large values.
+fn estimated_bytes(item: &HistoryItem) -> u64 {
+    let entries = item.as_change().into_iter().flat_map(KeyChange::entries);
+    let values: usize = entries.map(IndexEntry::memory_len).sum();
+    ITEM_OVERHEAD_BYTES + (item.key().map_or(0, |key| key.as_bytes().len()) + values) as u64
+}
+
+/// The number of an item: how many the cluster had before it.
 pub type Sequence = u64;
 
-/// The recent changes. A clone shares its memory, as the map of keys does.
+/// The recent items. A clone shares its memory, as the map of keys does.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ChangeHistory {
-    list: Vector<KeyChange>,
+    /// Each item has the value that `changes_end` had before it.
+    list: Vector<(HistoryItem, Index)>,
     by_key: OrdSet<(Key, Sequence)>,
     /// Of the first change in the list.
     first: Sequence,
     complete_from: Index,
-    /// Changes of the entry that is being applied.
+    /// The index after the newest change, even if it was evicted.
+    pub(super) changes_end: Index,
+    /// The header and the changes of the entry that is being applied.
+    pub(super) entry_header: Arc<RecordHeader>,
     entry_changes: Vec<KeyChange>,
     bytes: u64,
     /// The memory of all changes that were evicted.
@@ -94,13 +101,6 @@ pub(super) struct ChangeHistory {
     pub(super) unflushed_bytes: u64,
 }
 
-impl From<Frontier> for ChangeHistory {
-    /// No changes.
-    fn from(Frontier { sequence, index, .. }: Frontier) -> Self {
-        Self { first: sequence, flushed: sequence, complete_from: index, ..Self::default() }
-    }
-}
-
 /// Whether the changes of an entry need not be sorted (KC1).
 fn can_stay_unsorted(entry_changes: &[KeyChange]) -> bool {
     let mut keys = BTreeSet::new();
@@ -109,14 +109,20 @@ fn can_stay_unsorted(entry_changes: &[KeyChange]) -> bool {
 }
 
 impl ChangeHistory {
+    /// No items.
+    pub(super) fn new(Frontier { sequence, index, .. }: Frontier, changes_end: Index) -> Self {
+        let (first, flushed) = (sequence, sequence);
+        Self { first, flushed, complete_from: index, changes_end, ..Self::default() }
+    }
+
     /// The first index from which no change is missing.
     pub(super) fn complete_from(&self) -> Index {
         self.complete_from
     }
 
-    /// The index after the newest change, even if it was evicted.
+    /// The index after the newest item, even if it was evicted.
     pub(super) fn end_index(&self) -> Index {
-        self.list.last().map_or(self.complete_from, |change| change.index.next())
+        self.list.last().map_or(self.complete_from, |(item, _)| item.index().next())
     }
 
     /// The number of the next change.
@@ -127,7 +133,7 @@ impl ChangeHistory {
     /// Records that the changes before `end` are in tables.
     pub(super) fn set_flushed(&mut self, end: Sequence) {
         if std::mem::replace(&mut self.flushed, end) != end {
-            self.unflushed_bytes = self.since(end).map(KeyChange::estimated_bytes).sum();
+            self.unflushed_bytes = self.since(end).map(estimated_bytes).sum();
         }
     }
 
@@ -135,29 +141,47 @@ impl ChangeHistory {
         self.evicted_bytes
     }
 
-    /// The number of the first change in the entry `index` or after it.
+    /// The number of the first item in the entry `index` or after it.
     pub(super) fn sequence(&self, index: Index) -> Sequence {
-        let compare = |change: &KeyChange| change.index.cmp(&index).then(Ordering::Greater);
-        let offset = self.list.binary_search_by(compare).unwrap_or_else(|offset| offset);
-        self.first.saturating_add(offset as u64)
+        self.first.saturating_add(self.partition_point(|item| item.index() < index) as u64)
     }
 
-    /// The first change after this time, and whether an earlier one is kept. The clocks of
-    /// different leaders may disagree: then it is one of the changes around that time.
-    pub(super) fn first_after(&self, unix_ms: u64) -> (Option<&KeyChange>, bool) {
-        let compare = |change: &KeyChange| change.wall_unix_ms.cmp(&unix_ms).then(Ordering::Less);
-        let offset = self.list.binary_search_by(compare).unwrap_or_else(|offset| offset);
-        (self.list.get(offset), offset > 0)
+    fn partition_point(&self, is_before: impl Fn(&HistoryItem) -> bool) -> usize {
+        let compare =
+            |(item, _): &_| if is_before(item) { Ordering::Less } else { Ordering::Greater };
+        self.list.binary_search_by(compare).unwrap_or_else(|offset| offset)
     }
 
-    pub(super) fn get(&self, sequence: Sequence) -> Option<&KeyChange> {
-        self.list.get(usize::try_from(sequence.checked_sub(self.first)?).ok()?)
+    /// The first item after this time, and whether an earlier one is kept. The clocks of
+    /// different leaders may disagree: then it is one of the items around that time.
+    pub(super) fn first_after(&self, unix_ms: u64) -> (Option<&HistoryItem>, bool) {
+        let offset = self.partition_point(|item| item.header().wall_unix_ms <= unix_ms);
+        (self.list.get(offset).map(|(item, _)| item), offset > 0)
     }
 
-    /// The changes from this one on.
-    pub(super) fn since(&self, from: Sequence) -> impl ExactSizeIterator<Item = &KeyChange> {
+    /// The index after the last change before the entry `index`, if that is known.
+    pub(super) fn changes_end_before(&self, index: Index) -> Option<Index> {
+        let next = self.list.get(self.partition_point(|item| item.index() < index));
+        (index >= self.complete_from).then(|| next.map_or(self.changes_end, |(_, end)| *end))
+    }
+
+    pub(super) fn get(&self, sequence: Sequence) -> Option<&HistoryItem> {
+        Some(&self.list.get(usize::try_from(sequence.checked_sub(self.first)?).ok()?)?.0)
+    }
+
+    /// The items from this one on.
+    pub(super) fn since(&self, from: Sequence) -> impl ExactSizeIterator<Item = &HistoryItem> {
         let start = usize::try_from(from.saturating_sub(self.first)).unwrap_or(usize::MAX);
-        self.list.focus().narrow(start.min(self.list.len())..).into_iter()
+        self.list.focus().narrow(start.min(self.list.len())..).into_iter().map(|(item, _)| item)
+    }
+
+    /// The items of some entries.
+    pub(super) fn of_entries(
+        &self,
+        Range { start, end }: Range<Index>,
+    ) -> impl DoubleEndedIterator<Item = &HistoryItem> {
+        let [start, end] = [start, end].map(|at| self.partition_point(|item| item.index() < at));
+        self.list.focus().narrow(start..end).into_iter().map(|(item, _)| item)
     }
 
     /// The changes of one key.
@@ -201,8 +225,12 @@ impl ChangeHistory {
         self.entry_changes.push(change);
     }
 
-    /// Finishes an entry: merges the changes of each key (KC1).
-    pub(super) fn finish_entry(&mut self) {
+    /// Finishes an entry: merges the changes of each key (KC1). If there are none, the entry gets the
+    /// header and the keys that `unchanged` returns.
+    pub(super) fn finish_entry(
+        &mut self,
+        unchanged: impl FnOnce(&RecordHeader) -> (RecordHeader, BTreeSet<Key>),
+    ) {
         if self.entry_changes.len() > 1 && !can_stay_unsorted(&self.entry_changes) {
             self.entry_changes.sort_by(|one, other| one.key.cmp(&other.key));
             self.entry_changes.dedup_by(|next, kept| {
@@ -214,32 +242,44 @@ impl ChangeHistory {
             });
             self.entry_changes.retain(|change| change.before.is_some() || change.after.is_some());
         }
-        let mut changes = std::mem::take(&mut self.entry_changes);
-        let added = changes.len();
-        changes.drain(..).for_each(|change| self.append(change));
-        self.evict(added + EVICTION_BATCH_MAX);
+        let (mut changes, start) = (std::mem::take(&mut self.entry_changes), self.list.len());
+        if changes.is_empty() {
+            let (header, keys) = unchanged(&self.entry_header);
+            let (header, no_key) = (Arc::new(header), keys.is_empty().then_some(None));
+            for key in keys.into_iter().map(Some).chain(no_key) {
+                self.append(HistoryItem::Unchanged(header.clone(), key));
+            }
+        }
+        changes.drain(..).for_each(|change| self.append(HistoryItem::Change(change)));
+        self.evict(self.list.len() - start + EVICTION_BATCH_MAX);
         changes.shrink_to(UNSORTED_MAX);
         self.entry_changes = changes;
     }
 
-    fn append(&mut self, change: KeyChange) {
-        self.bytes = self.bytes.saturating_add(change.estimated_bytes());
-        self.by_key.insert((change.key.clone(), self.end()));
-        self.unflushed_bytes += change.estimated_bytes();
-        self.list.push_back(change);
+    fn append(&mut self, item: HistoryItem) {
+        let (bytes, changes_end) = (estimated_bytes(&item), self.changes_end);
+        self.bytes = self.bytes.saturating_add(bytes);
+        self.unflushed_bytes += bytes;
+        if let Some(change) = item.as_change() {
+            self.by_key.insert((change.key.clone(), self.end()));
+            self.changes_end = change.index.next();
+        }
+        self.list.push_back((item, changes_end));
     }
 
-    /// Evicts at most `count` of the flushed changes that exceed `max_bytes` (KC2).
+    /// Evicts at most `count` of the flushed items that exceed `max_bytes` (KC2).
     pub(super) fn evict(&mut self, count: usize) {
         let end = self.flushed.min(self.first.saturating_add(count as u64));
         while self.bytes > self.max_bytes
             && self.first < end
-            && let Some(first) = self.list.pop_front()
+            && let Some((first, _)) = self.list.pop_front()
         {
-            self.bytes = self.bytes.saturating_sub(first.estimated_bytes());
-            self.evicted_bytes = self.evicted_bytes.saturating_add(first.estimated_bytes());
-            self.complete_from = first.index.next();
-            self.by_key.remove(&(first.key, self.first));
+            self.bytes = self.bytes.saturating_sub(estimated_bytes(&first));
+            self.evicted_bytes = self.evicted_bytes.saturating_add(estimated_bytes(&first));
+            self.complete_from = first.index().next();
+            if let HistoryItem::Change(change) = first {
+                self.by_key.remove(&(change.key, self.first));
+            }
             self.first += 1;
         }
     }

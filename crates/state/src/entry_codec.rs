@@ -5,8 +5,6 @@ use bitacora_types::{
 };
 use bytes::{Buf, BufMut};
 
-use crate::changes::KeyChange;
-use crate::kv::with_digest;
 use crate::values::INLINE_VALUE_MAX_BYTES;
 
 pub(crate) const HEADER_BYTES: usize = 4 + 4 * 8 + 1;
@@ -83,40 +81,5 @@ pub(crate) fn put_content(out: &mut impl BufMut, entry: &IndexEntry) {
         Content::Reference(it) => {
             out.put_slice([it.id, it.hash].map(u64::to_le_bytes).as_flattened());
         }
-    }
-}
-
-impl KeyChange {
-    /// Appends the record of a history table.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        let numbers = [self.index.get(), self.wall_unix_ms, self.before_ttl_ms];
-        out.put_slice(numbers.map(u64::to_le_bytes).as_flattened());
-        put_key_len(out, &self.key);
-        out.put_slice(self.key.as_bytes());
-        out.put_u8(u8::from(self.before.is_some()) | u8::from(self.after.is_some()) << 1);
-        for entry in self.entries() {
-            put_header(out, entry);
-            put_content(out, entry);
-        }
-    }
-
-    /// `None` if the record is not valid.
-    pub fn decode(mut input: &[u8]) -> Option<Self> {
-        let mut number = || input.try_get_u64_le().ok();
-        let (index, wall_unix_ms, before_ttl_ms) = (Index::new(number()?), number()?, number()?);
-        let key_len = input.try_get_u16_le().ok()?;
-        let key = Key::new(input.split_off(..usize::from(key_len))?).ok()?;
-        let parts = input.try_get_u8().ok()?;
-        let mut entry = || {
-            let header = EntryHeader::decode(&mut input)?;
-            Some(with_digest(&key, header.with_content(input.split_off(..header.content_len())?)?))
-        };
-        let (before, after) = match parts {
-            1 => (Some(entry()?), None),
-            2 => (None, Some(entry()?)),
-            3 => (Some(entry()?), Some(entry()?)),
-            _ => return None,
-        };
-        input.is_empty().then_some(Self { index, wall_unix_ms, key, before, before_ttl_ms, after })
     }
 }

@@ -10,6 +10,7 @@ use itertools::{Either, EitherOrBoth, Itertools};
 use crate::changes::{ChangeHistory, KeyChange, Sequence};
 use crate::command::txn::KeyRange;
 use crate::kv::StateView;
+use crate::record::HistoryItem;
 use crate::stored_history::StoredHistory;
 use crate::tables::{HistorySpan, ReadError, Tables};
 use crate::values::Load;
@@ -34,35 +35,53 @@ pub struct PinMark {
 }
 
 impl StateView {
-    /// The first index from which no change is missing.
-    pub fn history_start(&self) -> Index {
+    /// The index of the oldest record, or else of the next one.
+    pub fn records_start(&self) -> Index {
         let Some(tables) = &self.values.tables else { return self.changes.complete_from() };
         tables.history().first().map_or(tables.frontier().index, |span| span.indexes.start)
     }
 
-    /// The wall clock in the entry of the oldest change, in milliseconds since 1970.
+    /// The first index from which no change is missing. Records without changes may be missing.
+    pub fn history_start(&self) -> Index {
+        let start = self.records_start();
+        let stored = self.spans().first().map(|span| span.earlier_changes_end);
+        stored.or_else(|| self.changes_end_before(start)).map_or(start, |end| end.min(start))
+    }
+
+    /// The index after the last change before the entry `index`, if that entry is in memory.
+    pub fn changes_end_before(&self, index: Index) -> Option<Index> {
+        self.changes.changes_end_before(index)
+    }
+
+    /// The wall clock in the oldest record, in milliseconds since 1970.
     pub fn history_start_unix_ms(&self) -> Option<u64> {
         self.spans().first().map(|span| span.first_unix_ms).or_else(|| self.unflushed_unix_ms())
     }
 
-    /// The wall clock in the entry of the oldest change that is not in a table yet.
+    /// The wall clock in the oldest record that is not in a table yet.
     pub fn unflushed_unix_ms(&self) -> Option<u64> {
-        Some(self.changes.get(self.changes.flushed)?.wall_unix_ms)
+        Some(self.changes.get(self.changes.flushed)?.header().wall_unix_ms)
     }
 
-    /// The wall clock in the entry of the newest change.
+    /// The wall clock in the newest record.
     pub fn history_end_unix_ms(&self) -> Option<u64> {
         let recent = self.changes.get(self.changes.end().checked_sub(1)?);
-        recent.map(|change| change.wall_unix_ms).or_else(|| Some(self.spans().last()?.last_unix_ms))
+        let recent = recent.map(|item| item.header().wall_unix_ms);
+        recent.or_else(|| Some(self.spans().last()?.last_unix_ms))
     }
 
-    /// The change with this number.
-    pub fn change(&self, sequence: Sequence) -> Result<KeyChange, ReadError> {
+    /// The item with this number.
+    pub fn history_item(&self, sequence: Sequence) -> Result<HistoryItem, ReadError> {
         self.changes.get(sequence).map_or_else(|| self.stored()?.get(sequence), |it| Ok(it.clone()))
     }
 
-    /// The changes from this one on, which must not be flushed yet.
-    pub fn unflushed_changes(&self, from: Sequence) -> impl Iterator<Item = &KeyChange> {
+    /// The item with this number, which an index of changes has returned.
+    fn change(&self, sequence: Sequence) -> Result<KeyChange, ReadError> {
+        self.history_item(sequence)?.into_change().ok_or(ReadError::Damaged(None))
+    }
+
+    /// The items from this one on, which must not be flushed yet.
+    pub fn unflushed_items(&self, from: Sequence) -> impl Iterator<Item = &HistoryItem> {
         self.changes.since(from)
     }
 
@@ -85,7 +104,7 @@ impl StateView {
     /// The same view, for a long read of only the keys: it keeps no changes in memory.
     #[must_use]
     pub fn without_history(mut self) -> Self {
-        self.changes = ChangeHistory::from(self.frontier());
+        self.changes = ChangeHistory::new(self.frontier(), self.changes.changes_end);
         self
     }
 
@@ -99,6 +118,10 @@ impl StateView {
         max_bytes: usize,
     ) -> Result<(Vec<KeyChange>, Index), ReadError> {
         self.check_retained(from)?;
+        if from >= self.changes.changes_end {
+            return Ok((Vec::new(), self.next_index().max(from)));
+        }
+        let from = from.max(self.records_start());
         let (candidates, end) = if from < self.changes.complete_from() {
             let (sequence, spans) = self.stored()?.seek(from)?;
             let span = spans.first().ok_or(ReadError::Removed)?;
@@ -109,15 +132,15 @@ impl StateView {
             (Either::Right(recent.map(|it| Ok(Cow::Borrowed(it)))), self.next_index().max(from))
         };
         let (mut found, mut last, mut bytes) = (Vec::new(), from, 0_usize);
-        for (change, scanned) in candidates.zip(0..) {
-            let change = change?;
-            if (scanned >= limit || bytes >= max_bytes) && change.index != last {
-                return Ok((found, change.index));
+        for (item, scanned) in candidates.zip(0..) {
+            let item = item?;
+            if (scanned >= limit || bytes >= max_bytes) && item.index() != last {
+                return Ok((found, item.index()));
             }
-            last = change.index;
-            if keys.contains(&change.key) {
-                bytes = bytes.saturating_add(change.content_bytes());
-                found.push(change.into_owned());
+            last = item.index();
+            if item.as_change().is_some_and(|change| keys.contains(&change.key)) {
+                bytes = bytes.saturating_add(item.content_bytes());
+                found.extend(item.into_owned().into_change());
             }
         }
         Ok((found, end))
@@ -130,7 +153,7 @@ impl StateView {
         from: Sequence,
         keys: &KeyRange,
         limit: usize,
-    ) -> impl Iterator<Item = &KeyChange> {
+    ) -> impl Iterator<Item = &HistoryItem> {
         let all = self.changes.since(from);
         let keys_max = limit.min(all.len() / SCANNED_PER_LOOKUP);
         if keys_max == 0 {
@@ -146,13 +169,13 @@ impl StateView {
         Either::Right(merged.filter_map(|sequence| self.changes.get(sequence)))
     }
 
-    /// All changes from the entry `from` on, without the first `skipped` ones. `None` if they are not
+    /// All items from the entry `from` on, without the first `skipped` ones. `None` if they are not
     /// in memory.
-    pub fn recent_changes(
+    pub fn recent_items(
         &self,
         from: Index,
         skipped: usize,
-    ) -> Option<impl Iterator<Item = &KeyChange>> {
+    ) -> Option<impl Iterator<Item = &HistoryItem>> {
         let first = self.changes.sequence(from).saturating_add(skipped as u64);
         (from >= self.changes.complete_from()).then(|| self.changes.since(first))
     }
@@ -170,10 +193,11 @@ impl StateView {
         unflushed.rev().map(Ok).chain(stored).map(|sequence| self.change(sequence?))
     }
 
-    /// Refuses an index that a client has compacted.
+    /// Refuses an index that a client has compacted. Only etcd's API does that.
     pub fn check_not_compacted(&self, index: Index) -> Result<(), ReadError> {
         if index < self.compacted_index && index < self.revision() {
-            return Err(ReadError::Compacted { complete_from: self.compacted_index });
+            let (complete_from, oldest_unix_ms) = (self.compacted_index, None);
+            return Err(ReadError::Compacted { complete_from, oldest_unix_ms });
         }
         Ok(())
     }
@@ -235,22 +259,32 @@ impl StateView {
         Ok(next.map(|change| change.before_ttl_ms))
     }
 
-    /// An index at which the keys were as at this time, by the clocks in the entries.
-    pub fn index_at(&self, unix_ms: u64) -> Result<Index, ReadError> {
+    /// The first entry after this time, by the clocks in the entries, or else the next one.
+    pub fn index_after(&self, unix_ms: u64) -> Result<Index, ReadError> {
         if self.history_start_unix_ms().is_none_or(|start| unix_ms < start) {
-            // Any pruned change may be later than this time.
-            self.check_retained(Index::default())?;
+            // Any pruned record may be later than this time.
+            self.check_records_retained(Index::default())?;
         }
         let (recent, has_earlier) = self.changes.first_after(unix_ms);
         let span = self.spans().iter().find(|span| span.last_unix_ms > unix_ms);
-        let next = match span.filter(|_| !has_earlier) {
-            Some(span) => {
-                self.change(self.stored()?.partition_point(span, |it| it.wall_unix_ms <= unix_ms)?)?
-                    .index
-            }
-            None => recent.map_or(self.next_index(), |change| change.index),
+        let Some(span) = span.filter(|_| !has_earlier) else {
+            return Ok(recent.map_or(self.next_index(), HistoryItem::index));
         };
-        Ok(next.previous().unwrap_or_default())
+        let is_before = |item: &HistoryItem| item.header().wall_unix_ms <= unix_ms;
+        Ok(self.history_item(self.stored()?.partition_point(span, is_before)?)?.index())
+    }
+
+    /// The first entry that is not before this time.
+    pub fn index_from(&self, unix_ms: u64) -> Result<Index, ReadError> {
+        if self.history_start_unix_ms() == Some(unix_ms) {
+            return Ok(self.records_start());
+        }
+        self.index_after(unix_ms.saturating_sub(1))
+    }
+
+    /// An index at which the keys were as at this time.
+    pub fn index_at(&self, unix_ms: u64) -> Result<Index, ReadError> {
+        Ok(self.index_after(unix_ms)?.previous().unwrap_or_default())
     }
 
     /// The revision after the entry `index`. If that is no longer known, `index`.
@@ -259,10 +293,8 @@ impl StateView {
         if revision <= index {
             return revision;
         }
-        let before = self.changes.sequence(index.next()).checked_sub(1);
-        let before = before.and_then(|sequence| self.changes.get(sequence));
-        let forgotten = || self.changes.complete_from().previous().filter(|last| *last <= index);
-        before.map(|change| change.index).or_else(forgotten).unwrap_or(index)
+        let end = self.changes_end_before(index.next());
+        end.map_or(index, |end| end.previous().unwrap_or_default())
     }
 
     /// The index after the last applied entry.
@@ -270,16 +302,28 @@ impl StateView {
         self.applied().map_or(Index::default(), |applied| applied.index.next())
     }
 
-    fn spans(&self) -> &[HistorySpan] {
+    pub(crate) fn spans(&self) -> &[HistorySpan] {
         self.values.tables.as_deref().map_or(&[], Tables::history)
     }
 
-    fn stored(&self) -> Result<StoredHistory<'_>, ReadError> {
+    pub(crate) fn stored(&self) -> Result<StoredHistory<'_>, ReadError> {
         self.values.disk().map(StoredHistory)
     }
 
-    fn check_retained(&self, from: Index) -> Result<(), ReadError> {
-        let complete_from = self.history_start();
-        if from < complete_from { Err(ReadError::Compacted { complete_from }) } else { Ok(()) }
+    /// Refuses an index before [`Self::history_start`].
+    pub fn check_retained(&self, from: Index) -> Result<(), ReadError> {
+        self.check_records_retained(from)
+            .or_else(|_| self.check_not_before(from, self.history_start()))
+    }
+
+    pub(crate) fn check_records_retained(&self, from: Index) -> Result<(), ReadError> {
+        self.check_not_before(from, self.records_start())
+    }
+
+    fn check_not_before(&self, from: Index, complete_from: Index) -> Result<(), ReadError> {
+        if from >= complete_from {
+            return Ok(());
+        }
+        Err(ReadError::Compacted { complete_from, oldest_unix_ms: self.history_start_unix_ms() })
     }
 }

@@ -2,10 +2,10 @@
 
 use bitacora_types::{IndexEntry, Key};
 
-use crate::changes::KeyChange;
 use crate::dedup::record_digest;
 use crate::kv::{KEY_OVERHEAD_BYTES, StateView, entry_digest};
 use crate::leases::lease_digest;
+use crate::record::HistoryItem;
 use crate::tokens::token_digest;
 
 /// Something has changed in memory without a log entry.
@@ -21,10 +21,11 @@ fn checked_digest(key: &Key, entry: &IndexEntry) -> Result<u128, Corruption> {
     if digest == entry.digest() { Ok(digest) } else { Err(Corruption { key: Some(key.clone()) }) }
 }
 
-impl KeyChange {
-    /// Checks both entries.
+impl HistoryItem {
+    /// Checks both entries of a change.
     pub fn check(&self) -> Result<(), Corruption> {
-        self.entries().try_for_each(|entry| checked_digest(&self.key, entry).map(drop))
+        let Some(change) = self.as_change() else { return Ok(()) };
+        change.entries().try_for_each(|entry| checked_digest(&change.key, entry).map(drop))
     }
 }
 
@@ -97,6 +98,6 @@ mod tests {
         assert_eq!(state.current().check_values(Some(&b), 1), Err(found.clone()));
         put(&mut state, &b);
         assert_eq!(state.current().check_values(None, u64::MAX), Ok(None));
-        assert_eq!(state.current().change(2).unwrap().check(), Err(found));
+        assert_eq!(state.current().history_item(2).unwrap().check(), Err(found));
     }
 }

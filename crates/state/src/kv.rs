@@ -222,7 +222,7 @@ impl StateView {
 
     /// The revision: the index of the last entry that changed a key; 0 before the first one.
     pub fn revision(&self) -> Index {
-        self.changes.end_index().previous().unwrap_or_default()
+        self.changes.changes_end.previous().unwrap_or_default()
     }
 
     /// The index before which a client has compacted the history, or 0.
@@ -317,10 +317,10 @@ impl StateView {
         before: Option<IndexEntry>,
         after: Option<IndexEntry>,
     ) {
-        let ChangeSource { index, wall_unix_ms, .. } = source;
+        let (index, header) = (source.index, self.changes.entry_header.clone());
         let lease = before.as_ref().and_then(|entry| self.lease(entry.metadata().lease?));
         let (key, before_ttl_ms) = (key.clone(), lease.map_or(0, |lease| lease.ttl_ms));
-        self.changes.push(KeyChange { index, wall_unix_ms, key, before, before_ttl_ms, after });
+        self.changes.push(KeyChange { index, header, key, before, before_ttl_ms, after });
     }
 
     /// Adds a key that does not exist yet. `entry` has its digest. Also used to load a snapshot.

@@ -28,6 +28,8 @@ mod kv;
 mod leases;
 mod owner;
 mod preload;
+mod record;
+mod record_scan;
 pub mod snapshot;
 mod stored_history;
 mod tables;
@@ -44,14 +46,18 @@ pub use self::integrity::Corruption;
 pub use self::kv::{StateHash, StateView};
 pub use self::leases::Lease;
 pub use self::owner::Owner;
-pub use self::tables::{Frontier, HistorySpan, ReadError, Records, Tables};
+pub use self::record::{
+    Action, Author, EntryContent, HistoryItem, RecordHeader, RecordOutcome, Rejection, TokenAction,
+};
+pub use self::record_scan::{RecordPage, RecordScan};
+pub use self::tables::{Frontier, HistorySpan, KeyIndex, ReadError, Records, Tables};
 pub use self::tokens::{TOKENS_MAX, Token};
 pub use self::txn::TxnAbort;
 pub use self::values::{
     DiscardValues, INLINE_VALUE_MAX_BYTES, LargeValue, Load, ValueSink, Values,
 };
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, Value};
@@ -98,27 +104,45 @@ impl State {
         state
     }
 
-    /// Applies one committed entry. `entry` is `None` if the entry has no command. See S1 and S2.
-    /// The state keeps the buffers of the values.
-    pub fn apply(&mut self, at: Position, entry: Option<Proposal>) -> Result<Outcome, ReadError> {
+    /// Applies one committed entry, and adds its record to the history. See S1 and S2. The state
+    /// keeps the buffers of the values.
+    pub fn apply(
+        &mut self,
+        at: Position,
+        entry: impl Into<EntryContent>,
+    ) -> Result<Outcome, ReadError> {
         let is_new = self.current.applied().is_none_or(|applied| applied.index < at.index);
         debug_assert!(is_new, "S1: the entry at {at:?} was already applied");
         if !is_new {
             return Ok(Outcome::Noop);
         }
         let before = self.current.applied.replace(at);
-        let Some(proposal) = entry else { return Ok(Outcome::Noop) };
-        let Proposal { wall_unix_ms, principal, command, .. } = proposal;
-        let owner = Owner::from(principal.as_ref());
-        if let Some(denied) =
-            principal.and_then(|principal| self.current.denial_reason(principal.token, &command))
-        {
-            return Ok(Outcome::Denied(denied));
+        match entry.into() {
+            EntryContent::Proposal(proposal) => {
+                self.apply_proposal(at, &proposal).inspect_err(|_| self.current.applied = before)
+            }
+            EntryContent::Event { wall_unix_ms, action } => {
+                let header = RecordHeader::of_cluster(at, wall_unix_ms, action);
+                self.current.changes.finish_entry(|_| (header, BTreeSet::new()));
+                Ok(Outcome::Noop)
+            }
         }
-        let source = ChangeSource { index: at.index, wall_unix_ms, owner };
-        let outcome =
-            self.execute(source, command).inspect_err(|_| self.current.applied = before)?;
-        self.current.changes.finish_entry();
+    }
+
+    fn apply_proposal(&mut self, at: Position, proposal: &Proposal) -> Result<Outcome, ReadError> {
+        let header = RecordHeader::of_proposal(&self.current, at, proposal);
+        self.current.changes.entry_header = Arc::new(header);
+        let Proposal { wall_unix_ms, ref principal, ref command, .. } = *proposal;
+        let source =
+            ChangeSource { index: at.index, wall_unix_ms, owner: principal.as_ref().into() };
+        let denied =
+            principal.as_ref().and_then(|it| self.current.denial_reason(it.token, command));
+        let outcome = match denied {
+            Some(denied) => Outcome::Denied(denied),
+            None => self.execute(source, command)?,
+        };
+        let changes = &mut self.current.changes;
+        changes.finish_entry(|it| (it.with_outcome(command, &outcome), command.written_keys()));
         Ok(outcome)
     }
 
@@ -126,7 +150,7 @@ impl State {
     pub fn apply_blocking(
         &mut self,
         at: Position,
-        entry: Option<Proposal>,
+        entry: impl Into<EntryContent>,
     ) -> Result<Outcome, ReadError> {
         self.current.values.may_block = true;
         let outcome = self.apply(at, entry);
@@ -140,8 +164,8 @@ impl State {
         let state = &mut self.current;
         state.advance_applied(at);
         state.compacted_index = at.index;
-        state.changes =
-            ChangeHistory::from(Frontier { index: at.index.next(), ..Frontier::default() });
+        let index = at.index.next();
+        state.changes = ChangeHistory::new(Frontier { index, ..Frontier::default() }, index);
         state.values.first_id = state.iter().filter_map(|(_, it)| it.reference()).count() as u64;
     }
 
@@ -194,33 +218,33 @@ impl State {
         &self.current
     }
 
-    fn execute(&mut self, source: ChangeSource, command: Command) -> Result<Outcome, ReadError> {
+    fn execute(&mut self, source: ChangeSource, command: &Command) -> Result<Outcome, ReadError> {
         Ok(match command {
             Command::Put { key, value, precondition, expiry } => {
-                match self.check_precondition(&key, precondition) {
+                match self.check_precondition(key, *precondition) {
                     Err(rejected) => rejected,
-                    Ok(()) => self.put(source, (&key, value), expiry),
+                    Ok(()) => self.put(source, (key, value.clone()), *expiry),
                 }
             }
             Command::Delete { key, precondition } => {
-                match self.check_precondition(&key, precondition) {
+                match self.check_precondition(key, *precondition) {
                     Err(rejected) => rejected,
-                    Ok(()) => Outcome::Deleted { previous: self.current.remove(source, &key) },
+                    Ok(()) => Outcome::Deleted { previous: self.current.remove(source, key) },
                 }
             }
-            Command::Txn(txn) => self.execute_txn(source, &txn)?,
+            Command::Txn(txn) => self.execute_txn(source, txn)?,
             Command::Idempotent { id, command } => {
-                let hash = command_hash(&command);
+                let hash = command_hash(command);
                 if let Some(repeated) =
-                    self.current.writes.duplicate_outcome(source.owner, &id, hash)
+                    self.current.writes.duplicate_outcome(source.owner, id, hash)
                 {
                     return Ok(repeated);
                 }
-                let outcome = self.execute(source, *command)?;
-                self.current.record_write(source, &id, hash, &outcome);
+                let outcome = self.execute(source, command)?;
+                self.current.record_write(source, id, hash, &outcome);
                 outcome
             }
-            Command::Cancel { ref id } => {
+            Command::Cancel { id } => {
                 let known = self
                     .current
                     .find_write(source.owner, id)
@@ -233,7 +257,7 @@ impl State {
                         self.current.record_write(
                             source,
                             id,
-                            command_hash(&command),
+                            command_hash(command),
                             &Outcome::Cancelled,
                         );
                         Outcome::Cancelled
@@ -241,11 +265,11 @@ impl State {
                 }
             }
             Command::Upgrade { format } => {
-                self.current.upgrade_format(format);
+                self.current.upgrade_format(*format);
                 Outcome::Noop
             }
             Command::Token(change) => {
-                Outcome::Token(self.current.tokens.apply(source.index, change))
+                Outcome::Token(self.current.tokens.apply(source.index, change.clone()))
             }
         })
     }
@@ -277,6 +301,9 @@ impl State {
         match txn::execute(&mut self.current, &before, source, txn) {
             Ok(result) if matches!(txn.kind, TxnKind::General | TxnKind::Tagged(_)) => {
                 Ok(Outcome::Txn(result))
+            }
+            Ok(result) if matches!(txn.kind, TxnKind::Undo(_)) && result.results.is_empty() => {
+                Ok(Outcome::Rejected { operation: 0, actual: None })
             }
             Ok(result) if result.succeeded => Ok(Outcome::Applied),
             Ok(_) => self.rejection(txn).inspect_err(|_| self.current = before),

@@ -107,7 +107,7 @@ pub fn encode<'a>(
     header.extend_from_slice(&term.to_le_bytes());
     header.extend_from_slice(&index.to_le_bytes());
     header.extend_from_slice(&(extra.len() as u64).to_le_bytes());
-    let Frontier { sequence, value_id, index } = view.frontier();
+    let Frontier { sequence, value_id, .. } = view.frontier();
     let number = |number: u64| once(Section::Bytes(number.to_le_bytes().to_vec()));
     let sections = number(view.len() as u64)
         .chain(view.iter().map(|(key, entry)| Section::Entry(key, entry)))
@@ -118,7 +118,7 @@ pub fn encode<'a>(
         .chain(number(view.tokens_len() as u64))
         .chain(view.tokens().map(|(id, token)| Section::Token(id, token)))
         .chain(
-            [view.compacted_index().get(), sequence, value_id, index.get()]
+            [view.compacted_index().get(), sequence, value_id, view.changes.changes_end.get()]
                 .into_iter()
                 .flat_map(number),
         )

@@ -1,13 +1,16 @@
 //! Searches in the history tables. All of them block.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bitacora_types::{Index, Key};
 use itertools::Itertools;
 
-use crate::changes::{KeyChange, Sequence};
+use crate::changes::Sequence;
 use crate::command::txn::KeyRange;
-use crate::tables::{HistorySpan, ReadError, Records, Tables};
+use crate::record::HistoryItem;
+use crate::record_scan::{RecordScan, directed};
+use crate::tables::{HistorySpan, KeyIndex, ReadError, Records, Tables};
 
 /// The changes of more keys are found by a scan of the table.
 const INDEXED_KEYS_MAX: usize = 256;
@@ -15,20 +18,22 @@ const INDEXED_KEYS_MAX: usize = 256;
 const SCANNED_PER_LOOKUP: u64 = 8;
 /// [`StoredHistory::first_changes`] has this many keys in memory, however many tables there are.
 const PAGE_KEYS: usize = 1024;
+/// A table is read only forwards, so a reverse scan reads this many items at a time.
+const WINDOW_ITEMS: usize = 128;
 
 #[derive(Clone, Copy)]
 pub(crate) struct StoredHistory<'a>(pub(crate) &'a dyn Tables);
 
 impl<'a> StoredHistory<'a> {
-    pub(crate) fn get(self, sequence: Sequence) -> Result<KeyChange, ReadError> {
-        self.0.changes(sequence).next().unwrap_or(Err(ReadError::Damaged(None)))
+    pub(crate) fn get(self, sequence: Sequence) -> Result<HistoryItem, ReadError> {
+        self.0.items(sequence).next().unwrap_or(Err(ReadError::Damaged(None)))
     }
 
-    /// The first change of a table for which `is_before` is false.
+    /// The first item of a table for which `is_before` is false.
     pub(crate) fn partition_point(
         self,
         span: &HistorySpan,
-        is_before: impl Fn(&KeyChange) -> bool,
+        is_before: impl Fn(&HistoryItem) -> bool,
     ) -> Result<Sequence, ReadError> {
         let mut rest = span.sequences.clone();
         while !rest.is_empty() {
@@ -42,44 +47,90 @@ impl<'a> StoredHistory<'a> {
         Ok(rest.start)
     }
 
-    /// The first change in the entry `index` or after it, and the tables from this change on.
+    /// The first item of a table that is not before the entry `index`, or else its end.
+    fn sequence(self, span: &HistorySpan, index: Index) -> Result<Sequence, ReadError> {
+        if index <= span.indexes.start {
+            Ok(span.sequences.start)
+        } else if index >= span.indexes.end {
+            Ok(span.sequences.end)
+        } else {
+            self.partition_point(span, |item| item.index() < index)
+        }
+    }
+
+    /// The first item in the entry `index` or after it, and the tables from this item on.
     pub(crate) fn seek(self, index: Index) -> Result<(Sequence, &'a [HistorySpan]), ReadError> {
         let all = self.0.history();
         let (_, spans) = all.split_at(all.partition_point(|span| span.indexes.end <= index));
-        let sequence = match spans.first() {
-            None => self.0.frontier().sequence,
-            Some(span) if index <= span.indexes.start => span.sequences.start,
-            Some(span) => self.partition_point(span, |change| change.index < index)?,
-        };
-        Ok((sequence, spans))
+        let end = self.0.frontier().sequence;
+        Ok((spans.first().map_or(Ok(end), |span| self.sequence(span, index))?, spans))
     }
 
-    /// See [`Tables::changed_keys`].
-    fn changed_keys(
+    /// See [`Tables::indexed_keys`].
+    fn indexed_keys(
         self,
+        index: KeyIndex,
         from: Sequence,
         keys: &KeyRange,
     ) -> impl Iterator<Item = Result<(Key, Vec<Sequence>), ReadError>> {
-        let found = self.0.changed_keys(from, &keys.start);
+        let found = self.0.indexed_keys(index, from, &keys.start);
         found.take_while(|found| !matches!(found, Ok((key, _)) if !keys.contains(key)))
     }
 
-    /// The changes of a table from `from` on: only those of these keys if they are few, or else all.
+    /// The items of these keys among some of one table, in order. `None` if a scan is faster.
+    fn lookup(
+        self,
+        indexes: &[KeyIndex],
+        sequences: &Range<Sequence>,
+        keys: &KeyRange,
+    ) -> Result<Option<Vec<Sequence>>, ReadError> {
+        let found = indexes.iter().flat_map(|it| self.indexed_keys(*it, sequences.start, keys));
+        let found: Vec<_> =
+            found.map_ok(|(_, items)| items).take(INDEXED_KEYS_MAX).try_collect()?;
+        if found.len() == INDEXED_KEYS_MAX {
+            return Ok(None);
+        }
+        let found = found.into_iter().kmerge().take_while(|it| *it < sequences.end).collect_vec();
+        let is_few = found.len() as u64 * SCANNED_PER_LOOKUP <= sequences.end - sequences.start;
+        Ok(is_few.then_some(found))
+    }
+
+    /// The items of a table from `from` on: only the changes of these keys if they are few, or else all.
     pub(crate) fn candidates(
         self,
         span: &HistorySpan,
         from: Sequence,
         keys: &KeyRange,
-    ) -> Result<Records<'a, KeyChange>, ReadError> {
-        let found = self.changed_keys(from, keys).map_ok(|(_, sequences)| sequences);
-        let found: Vec<_> = found.take(INDEXED_KEYS_MAX).try_collect()?;
-        let lookups: u64 = found.iter().map(|sequences| sequences.len() as u64).sum();
-        if found.len() == INDEXED_KEYS_MAX
-            || lookups * SCANNED_PER_LOOKUP > span.sequences.end - from
+    ) -> Result<Records<'a, HistoryItem>, ReadError> {
+        Ok(match self.lookup(&[KeyIndex::Changed], &(from..span.sequences.end), keys)? {
+            Some(found) => Box::new(found.into_iter().map(move |sequence| self.get(sequence))),
+            None => self.0.items(from),
+        })
+    }
+
+    /// The items of some entries of a table, in the direction of `scan`: only those of its keys if
+    /// they are few, or else all.
+    pub(crate) fn scan(
+        self,
+        span: &HistorySpan,
+        indexes: Range<Index>,
+        scan: &RecordScan,
+    ) -> Result<Records<'a, HistoryItem>, ReadError> {
+        let (start, end) = (self.sequence(span, indexes.start)?, self.sequence(span, indexes.end)?);
+        let both = [KeyIndex::Changed, KeyIndex::Unchanged];
+        if let Some(keys) = scan.keys.as_ref().filter(|_| start < end)
+            && let Some(found) = self.lookup(&both, &(start..end), keys)?
         {
-            return Ok(self.0.changes(from));
+            let found = directed(found.into_iter(), scan.is_reverse);
+            return Ok(Box::new(found.map(move |sequence| self.get(sequence))));
         }
-        Ok(Box::new(found.into_iter().kmerge().map(move |sequence| self.get(sequence))))
+        let read = move |from| self.0.items(from).zip(from..end).map(|(item, _)| item);
+        if !scan.is_reverse {
+            return Ok(Box::new(read(start)));
+        }
+        let windows = (start..end).step_by(WINDOW_ITEMS).collect_vec().into_iter().rev();
+        let reversed = move |from| read(from).take(WINDOW_ITEMS).collect_vec().into_iter().rev();
+        Ok(Box::new(windows.flat_map(reversed)))
     }
 
     /// The changes of a key in one table that are before the entry `end`, the newest first.
@@ -89,9 +140,10 @@ impl<'a> StoredHistory<'a> {
         key: &Key,
         end: Index,
     ) -> Result<Vec<Sequence>, ReadError> {
-        let found = self.changed_keys(span.sequences.start, &key.into()).next().transpose()?;
+        let (start, keys) = (span.sequences.start, key.into());
+        let found = self.indexed_keys(KeyIndex::Changed, start, &keys).next().transpose()?;
         let Some((_, sequences)) = found else { return Ok(Vec::new()) };
-        let end = if end < span.indexes.end { self.seek(end)?.0 } else { Sequence::MAX };
+        let end = self.sequence(span, end)?;
         Ok(sequences.into_iter().rev().filter(|sequence| *sequence < end).collect())
     }
 
@@ -122,7 +174,8 @@ impl<'a> StoredHistory<'a> {
     ) -> Result<BTreeMap<Key, Sequence>, ReadError> {
         let mut page = BTreeMap::new();
         for span in spans {
-            for found in self.changed_keys(from.max(span.sequences.start), keys) {
+            for found in self.indexed_keys(KeyIndex::Changed, from.max(span.sequences.start), keys)
+            {
                 let (key, sequences) = found?;
                 if page.len() > PAGE_KEYS && page.keys().next_back() <= Some(&key) {
                     break;

@@ -6,7 +6,8 @@ use std::ops::Range;
 
 use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, ValueRef};
 
-use crate::changes::{KeyChange, Sequence};
+use crate::changes::Sequence;
+use crate::record::HistoryItem;
 
 /// Why a value or a change cannot be read. It depends on the node, so it is never an outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -16,7 +17,11 @@ pub enum ReadError {
     NotCached,
     /// The history was pruned or compacted.
     #[error("the changes before index {complete_from} are no longer kept")]
-    Compacted { complete_from: Index },
+    Compacted {
+        complete_from: Index,
+        /// The time of the oldest record, in milliseconds since 1970.
+        oldest_unix_ms: Option<u64>,
+    },
     /// The reader has outlived the history.
     #[error("the old data that this read needs was removed meanwhile, to free disk space")]
     Removed,
@@ -33,27 +38,38 @@ fn describe(key: Option<&Key>) -> String {
 /// Where the large values and the changes of a state end. It is the same on all nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Frontier {
-    /// The sequence number of the next change.
+    /// The sequence number of the next history item.
     pub sequence: Sequence,
     /// The id of the next large value.
     pub value_id: u64,
-    /// The index after the last change.
+    /// The index after the last entry.
     pub index: Index,
 }
 
-/// The changes of one history table: all those of some consecutive entries.
+/// The items of one history table: all those of some consecutive entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistorySpan {
     pub sequences: Range<Sequence>,
     pub indexes: Range<Index>,
-    /// The wall clock of the first change, in milliseconds since 1970.
+    /// No entry from this index up to the table has changed a key.
+    pub earlier_changes_end: Index,
+    /// The wall clock of the first item, in milliseconds since 1970.
     pub first_unix_ms: u64,
-    /// The wall clock of the last change.
+    /// The wall clock of the last item.
     pub last_unix_ms: u64,
 }
 
 /// Records that are read from disk while the iterator runs.
 pub type Records<'a, T> = Box<dyn Iterator<Item = Result<T, ReadError>> + 'a>;
+
+/// One of the two indexes of a history table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyIndex {
+    /// The items that are changes.
+    Changed,
+    /// The other items that have a key.
+    Unchanged,
+}
 
 /// An immutable set of tables.
 pub trait Tables: fmt::Debug + Send + Sync {
@@ -72,10 +88,15 @@ pub trait Tables: fmt::Debug + Send + Sync {
     /// Reads a value, and verifies its hash. Blocks.
     fn read_value(&self, value: ValueRef, metadata: KeyMetadata) -> Result<KeyEntry, ReadError>;
 
-    /// The changes from this one to the end of its table. Blocks.
-    fn changes(&self, from: Sequence) -> Records<'_, KeyChange>;
+    /// The items from this one to the end of its table. Blocks.
+    fn items(&self, from: Sequence) -> Records<'_, HistoryItem>;
 
-    /// The keys from `first_key` on in the table that has the change `from`, in order. Each has
-    /// those of its changes that are not before `from`, which may be none. Blocks.
-    fn changed_keys(&self, from: Sequence, first_key: &[u8]) -> Records<'_, (Key, Vec<Sequence>)>;
+    /// The keys from `first_key` on in the table that has the item `from`, in order. Each has
+    /// those of its items that are not before `from`, which may be none. Blocks.
+    fn indexed_keys(
+        &self,
+        index: KeyIndex,
+        from: Sequence,
+        first_key: &[u8],
+    ) -> Records<'_, (Key, Vec<Sequence>)>;
 }

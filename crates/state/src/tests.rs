@@ -1225,12 +1225,12 @@ proptest! {
             state.apply(at(index), entry.clone()).unwrap();
             seen.push(state.view());
         }
-        let (now, mut changed, mut revision) = (state.current(), 0, Index::default());
+        let (now, mut items, mut revision) = (state.current(), 0, Index::default());
         prop_assert_eq!(now.history_start(), Index::new(0));
         for ((index, then), place) in (0..).map(Index::new).zip(&seen).zip(0_usize..) {
             let range: Vec<_> = now.range_at(index, &keys).unwrap().flatten().collect();
             prop_assert_eq!(range, then.range(&keys).map(borrowed).collect::<Vec<_>>());
-            let matching = now.recent_changes(index, 0).unwrap();
+            let matching = now.recent_items(index, 0).unwrap().filter_map(HistoryItem::as_change);
             let matching = matching.filter(|it| keys.contains(&it.key));
             let (indexed, _) = now.changes(index, &keys, usize::MAX, usize::MAX).unwrap();
             prop_assert!(matching.eq(&indexed), "KC3");
@@ -1238,7 +1238,12 @@ proptest! {
             let (changes, next) = now.changes(index, &KeyRange::prefix(vec![]), 1, 1).unwrap();
             let changes: Vec<_> = changes.iter().filter(|change| change.index == index).collect();
             prop_assert!(next > index);
-            changed += changes.len() as u64;
+            let scan = RecordScan { indexes: index..index.next(), is_reverse: place % 2 == 0, keys: None, limit: 1 };
+            let record = now.records(&scan, |_| true).unwrap().items;
+            prop_assert!(record.iter().filter_map(HistoryItem::as_change).eq(changes.iter().copied()));
+            prop_assert!(!record.is_empty());
+            items += record.len() as u64;
+            prop_assert_eq!(now.revision_at(index), then.revision());
             revision = if changes.is_empty() { revision } else { index };
             prop_assert_eq!(then.revision(), revision);
             for change in &changes {
@@ -1253,7 +1258,7 @@ proptest! {
             let all: BTreeSet<_> = old.chain(then.iter().map(|(key, _)| key)).collect();
             prop_assert_eq!(all.into_iter().filter(differ).count(), changes.len());
         }
-        prop_assert_eq!(now.frontier().sequence, changed);
+        prop_assert_eq!(now.frontier().sequence, items);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use imbl::Vector;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::changes::KeyChange;
+use crate::record::HistoryItem;
 use crate::tables::{ReadError, Tables};
 
 /// A longer value, without its content type, is not in the index. This is a part of the format.
@@ -201,10 +202,27 @@ impl Load for KeyChange {
     }
 
     fn load(&self, values: &Values) -> Result<Self::Loaded, ReadError> {
-        let Self { index, wall_unix_ms, before_ttl_ms, ref key, .. } = *self;
+        let Self { index, ref header, before_ttl_ms, ref key, .. } = *self;
         let load = |entry: Option<_>| entry.map(|entry| values.load(key, entry)).transpose();
         let (before, after) = (load(self.before.as_ref())?, load(self.after.as_ref())?);
-        Ok(KeyChange { index, wall_unix_ms, key: key.clone(), before, before_ttl_ms, after })
+        let (header, key) = (header.clone(), key.clone());
+        Ok(KeyChange { index, header, key, before, before_ttl_ms, after })
+    }
+}
+
+impl Load for HistoryItem {
+    type Loaded = HistoryItem<KeyEntry>;
+
+    fn content_bytes(&self) -> usize {
+        let key_len = || self.key().map_or(0, |key| key.as_bytes().len());
+        self.as_change().map_or_else(key_len, KeyChange::content_bytes)
+    }
+
+    fn load(&self, values: &Values) -> Result<Self::Loaded, ReadError> {
+        Ok(match self {
+            Self::Change(change) => HistoryItem::Change(change.load(values)?),
+            Self::Unchanged(header, key) => HistoryItem::Unchanged(header.clone(), key.clone()),
+        })
     }
 }
 

@@ -69,9 +69,10 @@ impl Storage {
             )?;
         }
         let values = values.into_tables()?;
-        let mut changes = view.unflushed_changes(start.sequence).peekable();
+        let mut changes = view.unflushed_items(start.sequence).peekable();
+        let no_changes = view.changes_end_before(start.index).unwrap_or(start.index)..start.index;
         let history = (keeps_history && changes.peek().is_some())
-            .then(|| write_history(&self.dir, (start.sequence, start.index), changes));
+            .then(|| write_history(&self.dir, (start.sequence, no_changes), changes));
         let (history, replaced) = history.transpose()?.unzip();
         self.update_cache(view, start, &replaced.unwrap_or_default());
         self.edit(|tables| {

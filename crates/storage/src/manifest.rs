@@ -82,6 +82,9 @@ pub(crate) struct HistoryMeta {
     /// Their ids are below this one.
     #[prost(uint64, tag = "6")]
     pub(crate) replaced_end: u64,
+    /// No entry from this index up to the table has changed a key.
+    #[prost(uint64, tag = "7")]
+    pub(crate) earlier_changes_end: u64,
 }
 
 impl TableMeta {

@@ -2,16 +2,18 @@
 //!
 //! ```text
 //! value table:    0, u64 id        -> u8 length of the content type | value | content type
-//! history table:  0, u64 sequence  -> a change (`KeyChange::encode`)
+//! history table:  0, u64 sequence  -> an item (`HistoryItem::encode`)
 //!                 1, key           -> the u64 sequence numbers of its changes
 //!                 2                -> the ids of the replaced values, as a portable Roaring bitmap
+//!                 3, key           -> the u64 sequence numbers of the other items that name it
 //! ```
 
 use std::borrow::Borrow;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
-use bitacora_state::{KeyChange, ReadError, Sequence};
+use bitacora_state::{HistoryItem, KeyIndex, ReadError, Sequence};
 use bitacora_types::{Index, IndexEntry, Key, Value};
 use bytes::Bytes;
 use roaring::RoaringTreemap;
@@ -20,8 +22,14 @@ use crate::directory::{Directory, FileKind};
 use crate::manifest::{HistoryMeta, invalid};
 use crate::table::{Table, TableWriter, numbered_key};
 
-const BY_KEY: u8 = 1;
 const REPLACED: &[u8] = &[2];
+
+const fn index_prefix(index: KeyIndex) -> u8 {
+    match index {
+        KeyIndex::Changed => 1,
+        KeyIndex::Unchanged => 3,
+    }
+}
 
 fn content_type_len(value: &Value) -> [u8; 1] {
     [u8::try_from(value.content_type().len()).unwrap_or(u8::MAX)]
@@ -40,45 +48,62 @@ pub(crate) fn decode_value(record: &[u8]) -> Option<Value> {
     Value::from_stored_bytes(stored, (*content_type_len).into()).ok()
 }
 
-/// Writes a history table with at least one change. It continues a history that ends before this
-/// sequence number and this index. Also returns the ids of the replaced values.
+/// Writes a history table with at least one item. It continues a history that ends before this
+/// sequence number, with these entries, which have no changes. Also returns the ids of the replaced values.
 pub(crate) fn write_history(
     dir: &Arc<Directory>,
-    (start, start_index): (Sequence, Index),
-    changes: impl Iterator<Item = impl Borrow<KeyChange>>,
+    (start, no_changes): (Sequence, Range<Index>),
+    items: impl Iterator<Item = impl Borrow<HistoryItem>>,
 ) -> io::Result<(Arc<Table>, RoaringTreemap)> {
     let mut table = TableWriter::create(dir, FileKind::History, 0)?;
-    let (mut record, mut by_key, mut replaced) = (Vec::new(), Vec::new(), RoaringTreemap::new());
-    let mut meta = HistoryMeta { start_index: start_index.get(), ..HistoryMeta::default() };
-    for (change, sequence) in changes.zip(start..) {
-        let change = change.borrow();
-        if sequence == start {
-            meta.first_unix_ms = change.wall_unix_ms;
-        }
-        change.check().map_err(io::Error::other)?;
+    let (mut record, mut changed, mut unchanged) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut replaced, mut end) = (RoaringTreemap::new(), start);
+    let (earlier_changes_end, start_index) = (no_changes.start.get(), no_changes.end.get());
+    let mut meta = HistoryMeta { start_index, earlier_changes_end, ..HistoryMeta::default() };
+    for item in items {
+        let item = item.borrow();
+        item.check().map_err(io::Error::other)?;
         record.clear();
-        change.encode(&mut record);
-        table.add(&numbered_key(sequence), &[&record])?;
-        by_key.push((change.key.clone(), sequence));
-        (meta.end_index, meta.last_unix_ms) = (change.index.next().get(), change.wall_unix_ms);
-        if let Some(value) = change.before.as_ref().and_then(IndexEntry::reference) {
+        item.encode(&mut record);
+        table.add(&numbered_key(end), &[&record])?;
+        (meta.end_index, meta.last_unix_ms) =
+            (item.index().next().get(), item.header().wall_unix_ms);
+        if end == start {
+            meta.first_unix_ms = meta.last_unix_ms;
+        }
+        let by_key = if item.as_change().is_some() { &mut changed } else { &mut unchanged };
+        by_key.extend(item.key().map(|key| (key.clone(), end)));
+        let before = item.as_change().and_then(|change| change.before.as_ref());
+        if let Some(value) = before.and_then(IndexEntry::reference) {
             replaced.insert(value.id);
             meta.replaced_bytes += u64::from(value.value_len);
             meta.replaced_end = meta.replaced_end.max(value.id.saturating_add(1));
         }
+        end += 1;
     }
-    by_key.sort_unstable();
-    for group in by_key.chunk_by(|one, next| one.0 == next.0) {
-        let Some((key, _)) = group.first() else { continue };
-        record.clear();
-        record.extend(group.iter().flat_map(|(_, sequence)| sequence.to_le_bytes()));
-        table.add(&[&[BY_KEY], key.as_bytes()].concat(), &[&record])?;
-    }
+    add_index(&mut table, KeyIndex::Changed, changed)?;
     record.clear();
     replaced.serialize_into(&mut record)?;
     table.add(REPLACED, &[&record])?;
+    add_index(&mut table, KeyIndex::Unchanged, unchanged)?;
     table.meta.history = meta;
-    Ok((table.finish(start..start + by_key.len() as u64)?, replaced))
+    Ok((table.finish(start..end)?, replaced))
+}
+
+fn add_index(
+    table: &mut TableWriter,
+    index: KeyIndex,
+    mut items: Vec<(Key, Sequence)>,
+) -> io::Result<()> {
+    items.sort_unstable();
+    let mut record = Vec::new();
+    for group in items.chunk_by(|one, next| one.0 == next.0) {
+        let Some((key, _)) = group.first() else { continue };
+        record.clear();
+        record.extend(group.iter().flat_map(|(_, sequence)| sequence.to_le_bytes()));
+        table.add(&[&[index_prefix(index)], key.as_bytes()].concat(), &[&record])?;
+    }
+    Ok(())
 }
 
 /// The records of a history table.
@@ -87,29 +112,31 @@ impl Table {
         self.report(&invalid("a record is not valid"))
     }
 
-    pub(crate) fn changes(
+    pub(crate) fn items(
         &self,
         from: Sequence,
-    ) -> impl Iterator<Item = Result<KeyChange, ReadError>> {
+    ) -> impl Iterator<Item = Result<HistoryItem, ReadError>> {
         let mut records = self.numbered(from);
         (from..self.meta.end).map(move |sequence| {
             let record = records.next().transpose()?.filter(|(found, _)| *found == sequence);
             record
-                .and_then(|(_, record)| KeyChange::decode(&record))
+                .and_then(|(_, record)| HistoryItem::decode(&record))
                 .ok_or_else(|| self.invalid_record())
         })
     }
 
-    pub(crate) fn changed_keys(
+    pub(crate) fn indexed_keys(
         &self,
+        index: KeyIndex,
         from: Sequence,
         first_key: &[u8],
     ) -> impl Iterator<Item = Result<(Key, Vec<Sequence>), ReadError>> + use<'_> {
-        let records = self.scan([&[BY_KEY], first_key].concat().into());
-        records.take_while(|record| !matches!(record, Ok((key, _)) if key == REPLACED)).map(
+        let prefix = [index_prefix(index)];
+        let records = self.scan([&prefix, first_key].concat().into());
+        records.take_while(move |it| !matches!(it, Ok((key, _)) if !key.starts_with(&prefix))).map(
             move |record| {
                 let (key, sequences) = record?;
-                let key = key.strip_prefix(&[BY_KEY]).and_then(|key| Key::new(key).ok());
+                let key = key.strip_prefix(&prefix).and_then(|key| Key::new(key).ok());
                 let sequences =
                     sequences.as_chunks().0.iter().map(|bytes| u64::from_le_bytes(*bytes));
                 Ok((

@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use bitacora_os::lock;
-use bitacora_state::{KeyChange, LargeValue, StateView};
+use bitacora_state::{HistoryItem, LargeValue, StateView};
 use bitacora_types::Index;
 use bytes::Bytes;
 use itertools::Itertools;
@@ -96,9 +96,9 @@ impl Repair {
     fn is_valid(&self, record: &[u8]) -> bool {
         let history = self.table.meta.history;
         let is_within =
-            |it: KeyChange| (history.start_index..history.end_index).contains(&it.index.get());
+            |it: HistoryItem| (history.start_index..history.end_index).contains(&it.index().get());
         if self.is_history() {
-            KeyChange::decode(record).is_some_and(is_within)
+            HistoryItem::decode(record).is_some_and(is_within)
         } else {
             decode_value(record).is_some()
         }
@@ -244,8 +244,10 @@ impl Storage {
         let (meta, count) =
             (&repair.table.meta, repair.readable.len() + repair.fetched.len() as u64);
         if repair.is_history() {
-            let changes = repair.records().filter_map(|(_, record)| KeyChange::decode(&record));
-            let start = (meta.start, Index::new(meta.history.start_index));
+            let changes = repair.records().filter_map(|(_, record)| HistoryItem::decode(&record));
+            let no_changes =
+                Index::new(meta.history.earlier_changes_end)..Index::new(meta.history.start_index);
+            let start = (meta.start, no_changes);
             let (new, _) = write_history(&self.dir, start, changes)?;
             return Ok((new.meta.span() == meta.span()).then_some(new));
         }
@@ -294,6 +296,6 @@ fn intact_record(value: &LargeValue) -> Option<Bytes> {
 
 fn change_record(view: &StateView, sequence: u64) -> Option<Bytes> {
     let mut record = Vec::new();
-    view.change(sequence).ok().filter(|change| change.check().is_ok())?.encode(&mut record);
+    view.history_item(sequence).ok().filter(|item| item.check().is_ok())?.encode(&mut record);
     Some(record.into())
 }

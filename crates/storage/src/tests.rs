@@ -10,7 +10,9 @@ use bitacora_os::fake::{ManualClock, MemDisk, TearPolicy};
 use bitacora_os::{Os, disk};
 use bitacora_state::command::txn::{Condition, KeyRange, Operand, Relation, Txn, TxnOp};
 use bitacora_state::command::{Command, Expiry, Outcome, Precondition, Proposal};
-use bitacora_state::{KeyChange, Load, ReadError, State, StateView, borrowed};
+use bitacora_state::{
+    HistoryItem, KeyChange, Load, ReadError, RecordScan, State, StateView, borrowed,
+};
 use bitacora_types::{Index, Key, KeyEntry, Position, Term, Value};
 use bytes::Bytes;
 use itertools::Itertools;
@@ -96,6 +98,16 @@ impl Model {
         let mut random = StdRng::seed_from_u64(seed);
         Self::new((0..entries).map(|_| any_command(&mut random)))
     }
+}
+
+fn all_records(view: &StateView, mut scan: RecordScan) -> Result<Vec<HistoryItem>, ReadError> {
+    let mut items = Vec::new();
+    while !scan.indexes.is_empty() {
+        let page = view.records(&scan, |_| true)?;
+        items.extend(page.items);
+        scan.indexes = page.rest;
+    }
+    Ok(items)
 }
 
 fn all_changes(
@@ -267,6 +279,13 @@ impl Node {
                     .take_while(|it| it.index >= start)
                     .collect_vec()
             );
+        }
+        for (keys, is_reverse) in
+            [None, Some((&one).into())].into_iter().cartesian_product([false, true])
+        {
+            let indexes = view.records_start()..view.next_index();
+            let scan = RecordScan { indexes, is_reverse, keys, limit: 1 + self.next() % 40 };
+            assert_eq!(all_records(&view, scan.clone())?, all_records(expected, scan)?);
         }
         let first = view.history_start_unix_ms();
         for time in first.iter().flat_map(|first| [*first, first.midpoint(kept.end as u64)]) {
@@ -458,6 +477,22 @@ fn a_list_after_a_delete_finds_damage_before_it_is_proposed() {
 }
 
 #[test]
+fn pruned_records_without_changes_do_not_shorten_the_history_of_keys() {
+    let read = || Command::Txn(vec![TxnOp::Get { key: key(0) }].into());
+    let reads = (0..100).map(|_| read());
+    let model = Model::new([put(0, 9)].into_iter().chain(reads).chain((0..40).map(|_| put(1, 9))));
+    let mut node = Node::at(&model, 101);
+    node.maintain(keep(0)).unwrap();
+    for end in [102, 141] {
+        node.apply(&model, end).unwrap();
+        let (view, after_first) = (node.state.view().blocking(), Index::new(1));
+        assert_eq!((view.records_start().get(), view.history_start()), (101, after_first));
+        assert_eq!(all_changes(&view, after_first, &KeyRange::all()).unwrap().len(), end - 101);
+        assert_eq!(view.range_at(Index::new(0), &KeyRange::all()).unwrap().flatten().count(), 1);
+    }
+}
+
+#[test]
 fn a_delete_whose_changes_do_not_fit_frees_the_disk() {
     let delete = Command::Txn(vec![TxnOp::Delete { keys: KeyRange::all() }].into());
     let model = Model::new((0..300).map(|number| put(number, 200)).chain([delete, put(0, 300)]));
@@ -499,7 +534,10 @@ fn a_time_before_the_history_is_refused_also_if_a_received_table_has_it() {
     let mut node = Node::at(&model, 10);
     node.maintain(keep(0)).and_then(|()| node.install_from(&Node::at(&model, 20))).unwrap();
     let view = node.state.view().blocking();
-    assert_eq!(view.index_at(5), Err(ReadError::Compacted { complete_from: Index::new(10) }));
+    assert_eq!(
+        view.index_at(5),
+        Err(ReadError::Compacted { complete_from: Index::new(10), oldest_unix_ms: Some(10) })
+    );
     assert_eq!(view.index_at(10), Ok(Index::new(10)));
 }
 

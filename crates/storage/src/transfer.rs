@@ -301,8 +301,9 @@ fn history_from(table: &Table, start: Frontier) -> HistoryMeta {
     if table.meta.start >= start.sequence {
         return whole;
     }
-    // If that change is unreadable, reads at earlier times are refused.
-    let first = table.changes(start.sequence).next().and_then(Result::ok);
-    let first_unix_ms = first.map_or(whole.last_unix_ms, |change| change.wall_unix_ms);
-    HistoryMeta { start_index: start.index.get(), first_unix_ms, ..whole }
+    // If that item is unreadable, reads at earlier times are refused.
+    let first = table.items(start.sequence).next().and_then(Result::ok);
+    let first_unix_ms = first.map_or(whole.last_unix_ms, |item| item.header().wall_unix_ms);
+    let start_index = start.index.get();
+    HistoryMeta { start_index, earlier_changes_end: start_index, first_unix_ms, ..whole }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use bitacora_os::lock;
 use bitacora_state::{
-    Frontier, HistorySpan, KeyChange, LargeValue, ReadError, Records, Sequence, Tables,
+    Frontier, HistoryItem, HistorySpan, KeyIndex, LargeValue, ReadError, Records, Sequence, Tables,
 };
 use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, ValueRef};
 use itertools::Itertools;
@@ -78,6 +78,7 @@ impl Version {
         let span = |TableMeta { start, end, history, .. }| HistorySpan {
             sequences: start..end,
             indexes: Index::new(history.start_index)..Index::new(history.end_index),
+            earlier_changes_end: Index::new(history.earlier_changes_end),
             first_unix_ms: history.first_unix_ms,
             last_unix_ms: history.last_unix_ms,
         };
@@ -126,12 +127,17 @@ impl Tables for Version {
         Ok(found.entry)
     }
 
-    fn changes(&self, from: Sequence) -> Records<'_, KeyChange> {
-        flatten(find(&self.tables.history, from).map(|table| table.changes(from)))
+    fn items(&self, from: Sequence) -> Records<'_, HistoryItem> {
+        flatten(find(&self.tables.history, from).map(|table| table.items(from)))
     }
 
-    fn changed_keys(&self, from: Sequence, first_key: &[u8]) -> Records<'_, (Key, Vec<Sequence>)> {
-        flatten(find(&self.tables.history, from).map(|table| table.changed_keys(from, first_key)))
+    fn indexed_keys(
+        &self,
+        index: KeyIndex,
+        from: Sequence,
+        first_key: &[u8],
+    ) -> Records<'_, (Key, Vec<Sequence>)> {
+        flatten(find(&self.tables.history, from).map(|it| it.indexed_keys(index, from, first_key)))
     }
 }
 

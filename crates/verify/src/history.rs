@@ -215,7 +215,7 @@ pub struct Entry {
     pub index: u64,
     /// The term of the leader that added it.
     pub term: u64,
-    /// The change; `None` if the entry does not belong to this run.
+    /// The change; `None` if the entry has changed no key of this run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<Change>,
 }

@@ -1,6 +1,6 @@
 //! Converts between a history and the HTTP API, for `bitacora verify`, the tests and the simulator.
 
-use bitacora_api::{self as api, Item, LogEntry, Problem, Receipt};
+use bitacora_api::{self as api, Item, Problem, Receipt, Record};
 
 use crate::history::{Action, Change, Condition, Entry, Outcome, ScannedKey, VersionedValue};
 
@@ -56,22 +56,21 @@ impl Outcome {
     }
 }
 
-impl From<LogEntry> for Entry {
-    /// Only puts, deletes and `POST /write` have a change.
-    fn from(entry: LogEntry) -> Self {
-        let condition = match (entry.if_match, entry.if_none_match) {
-            (Some(index), _) => index.as_u64().map_or(Condition::Present, Condition::ModifiedAt),
-            (None, Some(_)) => Condition::Absent,
-            (None, None) => Condition::None,
-        };
-        let (key, value) = pair(entry.item);
-        let change = match entry.kind.as_str() {
-            "put" => Some(Change::Put { key, value, condition }),
-            "delete" => Some(Change::Delete { key, condition }),
-            "write" => Some(Change::Write { pairs: entry.pairs.into_iter().map(pair).collect() }),
+impl From<Record> for Entry {
+    /// It has a change if it has deleted one key, or has only set keys.
+    fn from(Record { index, term, changes, .. }: Record) -> Self {
+        let deletes = changes.iter().filter(|change| change.op == "delete").count();
+        let pairs: Vec<_> = changes.into_iter().map(|change| pair(change.item)).collect();
+        let condition = Condition::None;
+        let change = match (pairs.as_slice(), deletes) {
+            ([(key, _)], 1) => Some(Change::Delete { key: key.clone(), condition }),
+            ([(key, value)], _) => {
+                Some(Change::Put { key: key.clone(), value: value.clone(), condition })
+            }
+            ([_, ..], 0) => Some(Change::Write { pairs }),
             _ => None,
         };
-        Self { index: entry.index, term: entry.term, change }
+        Self { index, term, change }
     }
 }
 

@@ -11,7 +11,7 @@
 
 mod replay;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::history::{Change, Entry, History, NodeLog, Outcome};
 use super::violation::{Rule, Violation, describe_change, printable};
@@ -121,7 +121,13 @@ impl EntryOwners {
         let mut owners = Self { by_index: HashMap::new(), positions: HashMap::new() };
         let mut unmatched: HashMap<&Change, Vec<u64>> = HashMap::new();
         for (index, entry) in merged {
-            let Some(change) = &entry.change else { continue };
+            let Some(change) = &entry.change else {
+                let number = writes.operation_at(*index).filter(|it| is_empty_delete(writes, *it));
+                if let Some(number) = number {
+                    owners.record(writes, *index, number, out);
+                }
+                continue;
+            };
             if let Some(number) = find_operation(writes, *index, change, out) {
                 owners.record(writes, *index, number, out);
             } else if matches!(change, Change::Delete { .. }) {
@@ -155,6 +161,14 @@ impl EntryOwners {
     }
 }
 
+/// Whether an operation is a delete that may have found no key.
+fn is_empty_delete(writes: &WriteMap<'_>, number: usize) -> bool {
+    writes.operations.get(number).is_some_and(|operation| {
+        matches!(operation.change(), Some(Change::Delete { .. }))
+            && matches!(operation.outcome, Outcome::Changed { existed: None | Some(false), .. })
+    })
+}
+
 /// Finds the operation of an entry: by its value, or by the index of an acknowledged delete.
 fn find_operation(
     writes: &WriteMap<'_>,
@@ -164,7 +178,9 @@ fn find_operation(
 ) -> Option<usize> {
     let requested = |number: usize| writes.operations.get(number).and_then(|one| one.change());
     if let Change::Delete { .. } = change {
-        return writes.operation_at(index).filter(|number| requested(*number) == Some(change));
+        let is_same =
+            |number: &usize| requested(*number).is_some_and(|it| is_same_change(it, change));
+        return writes.operation_at(index).filter(is_same);
     }
     let (key, value) = change.effects().next()?;
     let writer = writes.writer(value?);
@@ -180,17 +196,9 @@ fn find_operation(
     Some(number)
 }
 
-/// Whether two changes are the same. The order of pairs in one entry does not matter.
+/// Whether two changes have the same effects, in any order. A record does not show the request.
 fn is_same_change(one: &Change, other: &Change) -> bool {
-    match (one, other) {
-        (Change::Write { pairs: one }, Change::Write { pairs: other }) => {
-            let (mut one, mut other) = (one.clone(), other.clone());
-            one.sort();
-            other.sort();
-            one == other
-        }
-        (one, other) => one == other,
-    }
+    one.effects().collect::<BTreeSet<_>>() == other.effects().collect()
 }
 
 /// Deletes have no value that identifies them. Those without an acknowledgement must belong to
@@ -203,16 +211,17 @@ fn check_unmatched_deletes(
     if unmatched.is_empty() {
         return;
     }
-    let mut possible: HashMap<&Change, Vec<usize>> = HashMap::new();
+    let mut possible: HashMap<Vec<_>, Vec<usize>> = HashMap::new();
     for (number, operation) in writes.operations.iter().enumerate() {
         let may_be_logged =
             matches!(operation.outcome, Outcome::Unknown | Outcome::PreconditionFailed { .. });
         if let Some(change) = operation.change().filter(|_| may_be_logged) {
-            possible.entry(change).or_default().push(number);
+            possible.entry(change.effects().collect()).or_default().push(number);
         }
     }
     for (change, indexes) in unmatched {
-        let possible = possible.get(change).map_or(&[][..], Vec::as_slice);
+        let possible =
+            possible.get(&change.effects().collect::<Vec<_>>()).map_or(&[][..], Vec::as_slice);
         if indexes.len() > possible.len() {
             let (what, logged, requested) =
                 (describe_change(change), indexes.len(), possible.len());

@@ -201,9 +201,9 @@ impl From<StoreError> for ApiError {
                 let actual = actual.map(bitacora_types::Index::get);
                 api.with_extensions(|it| it.actual = Some(actual)).with_outcome(error.outcome())
             }
-            StoreError::LogTrimmed { first } | StoreError::Compacted { first } => {
-                api.with_extensions(|it| it.first_index = Some(first.get()))
-            }
+            StoreError::Compacted { first, first_unix_ms } => api.with_extensions(|it| {
+                (it.first_index, it.first_time_ms) = (Some(first.get()), *first_unix_ms);
+            }),
             StoreError::AcksMissing { receipt } => {
                 let receipt = Receipt::from(&**receipt);
                 api.with_extensions(|it| it.receipt = Some(receipt)).with_outcome(error.outcome())
@@ -220,6 +220,9 @@ impl From<StoreError> for ApiError {
             | StoreError::TxnFailed(_)
             | StoreError::PermissionDenied(_)
             | StoreError::NoSuchToken(_)
+            | StoreError::RecordNotFound(_)
+            | StoreError::RecordPartlyHidden(_)
+            | StoreError::Undo(..)
             | StoreError::NoSuchLease(_) => api.with_outcome(error.outcome()),
             StoreError::NoLeader
             | StoreError::NoQuorum

@@ -12,6 +12,7 @@ use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_admission::Budget;
 use bitacora_os::lock;
+use bitacora_state::HistoryItem;
 use bitacora_tasks::StopToken;
 use bitacora_types::{Index, IndexEntry, whole_ms};
 use bytes::Bytes;
@@ -159,14 +160,31 @@ pub(crate) fn hold_changes(
     budget: &Budget,
     changes: &[KeyChange],
 ) -> impl FnOnce(Chunks) -> Chunks + use<> {
-    let values = changes.iter().flat_map(KeyChange::entries).filter(|it| it.reference().is_some());
+    hold(budget, changes.iter().map(KeyChange::memory_len).sum(), changes.iter())
+}
+
+/// Like [`hold_changes`], for records.
+pub(crate) fn hold_items(
+    budget: &Budget,
+    items: &[HistoryItem],
+) -> impl FnOnce(Chunks) -> Chunks + use<> {
+    let bytes = items.iter().map(HistoryItem::memory_len).sum();
+    hold(budget, bytes, items.iter().filter_map(HistoryItem::as_change))
+}
+
+fn hold<'a>(
+    budget: &Budget,
+    bytes: usize,
+    changes: impl Iterator<Item = &'a KeyChange>,
+) -> Box<dyn FnOnce(Chunks) -> Chunks + Send> {
+    let values = changes.flat_map(KeyChange::entries).filter(|it| it.reference().is_some());
     let loaded = values.map(IndexEntry::stored_len).sum::<usize>().min(LOADED_MAX_BYTES);
-    let permit = budget.overdraw(changes.iter().map(KeyChange::memory_len).sum::<usize>() + loaded);
-    move |chunks| {
+    let permit = budget.overdraw(bytes + loaded);
+    Box::new(move |chunks| {
         Box::pin(chunks.inspect(move |_| {
             let _permit = &permit;
         }))
-    }
+    })
 }
 
 /// Waits until this node's data is older than `max`, for a client that waits for changes.

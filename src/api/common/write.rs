@@ -75,28 +75,40 @@ pub(crate) struct WriteMeter {
     op: WriteOp,
     trace: Option<TraceContext>,
     started: Instant,
-    result: WriteResult,
+    /// `None` if the request is no write.
+    result: Option<WriteResult>,
 }
 
 impl WriteMeter {
     pub(crate) fn start(app: &App, op: WriteOp, trace: Option<TraceContext>) -> Self {
-        Self { app: app.clone(), op, trace, started: Instant::now(), result: WriteResult::Invalid }
+        Self {
+            app: app.clone(),
+            op,
+            trace,
+            started: Instant::now(),
+            result: Some(WriteResult::Invalid),
+        }
     }
 
     /// From now on, the outcome is unknown if the client disconnects.
     pub(crate) fn set_submitted(&mut self) {
-        self.result = WriteResult::Unknown;
+        self.result = Some(WriteResult::Unknown);
+    }
+
+    pub(crate) fn skip(&mut self) {
+        self.result = None;
     }
 
     pub(crate) fn set_result<T>(&mut self, result: &Result<T, ApiError>) {
-        self.result = result.as_ref().map_or_else(result_label, |_| WriteResult::Ok);
+        self.result = Some(result.as_ref().map_or_else(result_label, |_| WriteResult::Ok));
     }
 }
 
 impl Drop for WriteMeter {
     fn drop(&mut self) {
+        let Some(result) = self.result else { return };
         let (metrics, exemplar) = (&self.app.metrics.api, self.app.traces.exemplar(self.trace));
-        metrics.writes.increment(self.op, self.result);
+        metrics.writes.increment(self.op, result);
         metrics.write_duration.observe_with_exemplar(self.op, self.started.elapsed(), exemplar);
     }
 }

@@ -156,7 +156,7 @@ impl Feed for Observer {
                 Ok((changes, next, _)) if changes.is_empty() => {
                     return Ok((feed::no_chunks(), Some(next)));
                 }
-                Err(StoreError::Compacted { first }) => (Vec::new(), first, None),
+                Err(StoreError::Compacted { first, .. }) => (Vec::new(), first, None),
                 found => found?,
             };
         let mut leaders = Vec::new();

@@ -218,7 +218,7 @@ impl WatchStream {
         let compacted = store.compacted_index().filter(|_| watch.is_behind);
         if let Some(first) = compacted.filter(|first| from < *first) {
             let first = first.max(store.with_state(StateView::history_start));
-            return Err(StoreError::Compacted { first });
+            return Err(StoreError::Compacted { first, first_unix_ms: None });
         }
         let (mut changes, next, _permit) =
             store.read_changes(&self.budget, from, &watch.keys).await?;
@@ -344,7 +344,7 @@ impl Feed for WatchStream {
         from: Index,
     ) -> Result<(Chunks, Option<Index>), StoreError> {
         match self.read_events(id, from).await {
-            Err(StoreError::Compacted { first }) => {
+            Err(StoreError::Compacted { first, .. }) => {
                 Ok((feed::single_chunk(self.cancel_compacted(id, first)), None))
             }
             read => read.map(|(responses, next)| (responses, Some(next))),

@@ -151,13 +151,27 @@ impl FromRequest<App> for WriteRequest {
 impl WriteRequest {
     /// Performs the write, with the request's `Idempotency-Key`.
     pub(crate) async fn submit(&mut self, command: Command) -> Result<Written, ApiError> {
-        let Self { context: Context { app, head, may_forward, .. }, body, options, meter } = self;
+        self.submit_with_len(command, self.body.len()).await
+    }
+
+    /// For a request that turns out to be no write.
+    pub(crate) fn skip_metrics(&mut self) {
+        self.meter.skip();
+    }
+
+    /// Like [`Self::submit`], for a command of about `bytes` bytes that is not from the body.
+    pub(crate) async fn submit_with_len(
+        &mut self,
+        command: Command,
+        bytes: usize,
+    ) -> Result<Written, ApiError> {
+        let Self { context: Context { app, head, may_forward, .. }, options, meter, .. } = self;
         if !matches!(command, Command::Put { .. } | Command::Delete { .. }) {
             params::refuse_precondition(&head.headers)?;
         }
         let command = command.with_write_id(params::idempotency_key(&head.headers)?);
         let redirect = (!*may_forward).then_some(&head.uri);
-        let receipt = write::submit(app, (&command, body.len()), options, redirect, meter).await?;
+        let receipt = write::submit(app, (&command, bytes), options, redirect, meter).await?;
         Ok(Written { receipt, is_minimal: params::prefers_minimal(&head.headers), lease: None })
     }
 

@@ -23,7 +23,7 @@ use crate::api::common::auth::access::Permission::{
 use crate::api::common::paths::PROPOSE_PATH;
 use crate::api::http::admin::{activity, backup, cluster, doctor, faults, health, members, tokens};
 use crate::api::http::data::{
-    framing, get, history, leases, locks, log, put, txn, watch, write_status,
+    framing, get, history, leases, locks, log, put, txn, undo, watch, write_status,
 };
 use crate::api::http::params::{self, IDEMPOTENCY_KEY, KEY_WRITE_HEADERS, WRITE};
 use crate::api::http::{legacy, web_ui};
@@ -31,10 +31,10 @@ use crate::api::{App, etcd};
 use crate::store::ErrorCode::{
     self, BadAcks, BadFault, BadJson, BadKey, BadParameter, BadRequest, BodyTimeout, BodyTooLarge,
     ChangeInProgress, ChangeRefused, Compacted, DataDamaged, DiskFull, FaultsDisabled,
-    IdempotencyKeyReused, Internal, KeyNotFound, KeyTooLarge, LeaseNotFound, LockHeld, LogTrimmed,
+    IdempotencyKeyReused, Internal, KeyNotFound, KeyTooLarge, LeaseNotFound, LockHeld,
     MemberNotFound, NoLeader, NoQuorum, NotAnObject, NotFollower, NotLeader, NotReady, NotUpgraded,
-    PreconditionFailed, ShuttingDown, StateFull, Timeout, TokenExists, TokenNotFound, TxnFailed,
-    ValueTooLarge, WriteCancelled, WriteNotFound, WrongNode,
+    PreconditionFailed, RecordNotFound, ShuttingDown, StateFull, Timeout, TokenExists,
+    TokenNotFound, TxnFailed, UndoRefused, ValueTooLarge, WriteCancelled, WriteNotFound, WrongNode,
 };
 
 const BYTES: &str = "application/octet-stream";
@@ -162,7 +162,10 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .headers(framing::RESUME_HEADERS)
         .responses(&[(200, NDJSON, "Changes"), (200, EVENT_STREAM, "Changes")])
         .response_headers(&["Bitacora-Staleness-Ms", "Cache-Control", "X-Accel-Buffering"])
-        .errors(&[KEY_ERRORS, &[BadParameter, Compacted, NotReady, ShuttingDown, Internal]]),
+        .errors(&[
+            KEY_ERRORS,
+            &[BadParameter, Compacted, DataDamaged, NotReady, ShuttingDown, Timeout, Internal],
+        ]),
     get(
         "/v1/history/{key}",
         AnyKey,
@@ -210,19 +213,33 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .with_write_defaults()
         .required_body(&[(JSON, "Txn")])
         .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, TXN_ERRORS, &[BadJson]]),
-    get("/v1/log", ReadAllKeys, handler!(log::log), "The entries of the log in order")
+    get("/v1/log", AnyKey, handler!(log::log), "Who changed what, when, and what it was before")
         .class(LongLived)
         .query(log::LOG_PARAMS)
         .headers(framing::RESUME_HEADERS)
         .responses(&[(200, NDJSON, "LogLine"), (200, EVENT_STREAM, "LogLine")])
         .response_headers(&[
             "Bitacora-Staleness-Ms",
+            "Bitacora-Index",
             "Bitacora-Next-Index",
+            "Bitacora-Has-More",
             "Cache-Control",
             "X-Accel-Buffering",
         ])
-        .errors(&[&[BadParameter, LogTrimmed, NotReady, ShuttingDown, Internal]])
+        .errors(&[
+            KEY_ERRORS,
+            &[BadParameter, Compacted, DataDamaged, NotReady, ShuttingDown, Timeout, Internal],
+        ])
         .traced(),
+    post("/v1/log/{index}/undo", WriteAnyKey, handler!(undo::undo), "Reverts one write")
+        .with_write_defaults()
+        .query(undo::UNDO_PARAMS)
+        .responses(&[(200, JSON, "ReceiptOrUndoPlan"), (204, "", "")])
+        .errors(&[
+            LEADER_ERRORS,
+            WRITE_ERRORS,
+            &[Compacted, LeaseNotFound, RecordNotFound, TxnFailed, UndoRefused],
+        ]),
     get("/v1/backup", Admin, handler!(backup::backup), "The state of this node, as a file")
         .class(LongLived)
         .query(backup::BACKUP_PARAMS)

@@ -32,6 +32,7 @@ const RESPONSE_HEADERS: &[(&str, &str, &str)] = &[
     ("Bitacora-Consistency", "Consistency", "The consistency of the read."),
     ("Bitacora-Staleness-Ms", "Unsigned", "The age of the state, without network delay."),
     ("Bitacora-Next-Index", "Unsigned", "The `from` of the next page."),
+    ("Bitacora-Has-More", "Boolean", "Whether the next page may have records."),
     ("Bitacora-Next-Cursor", "Text", "The `cursor` of the next page, percent-encoded."),
     ("Bitacora-Current", "Boolean", "Whether the node was in contact with a majority."),
     ("Bitacora-Error-Code", "Text", "The `code` of the error."),
@@ -48,6 +49,7 @@ const ALWAYS_SENT: &[&str] = &["Bitacora-Node", "Bitacora-Leader", "Bitacora-Ter
 
 /// The path parameters. A key may contain slashes, so it is always the last part of a path.
 pub(super) const PATH_PARAMS: &[Param] = &[
+    Param::new("index", ParamKind::Number(0, u64::MAX, None), "The index of a record."),
     Param::new("key", ParamKind::Text("Key", None), "A key, percent-encoded."),
     Param::new("lease", ParamKind::Text("LeaseId", None), "The id of a lease."),
     Param::new("id", ParamKind::Text("WriteId", None), "The `Idempotency-Key` of a write."),

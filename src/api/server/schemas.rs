@@ -61,7 +61,10 @@ fn responses(generator: &mut SchemaGenerator) -> Json {
     generator.subschema_for::<(api::Diagnosis, api::FaultList, api::RenewedToken)>();
     let error = generator.subschema_for::<api::InlineError>();
     json!({
-        "LogLine": {"oneOf": [generator.subschema_for::<api::LogEntry>(), error]},
+        "LogLine": {"anyOf": [generator.subschema_for::<api::LogEvent>(), error]},
+        "ReceiptOrUndoPlan": {"anyOf": [
+            ref_to("Receipt"), generator.subschema_for::<api::UndoPlan>(),
+        ]},
         "Changes": {"anyOf": [generator.subschema_for::<api::WatchEvent>(), error]},
         "PlanOrTransfer": {"anyOf": [
             ref_to("Plan"), generator.subschema_for::<api::Transfer>(),
@@ -100,6 +103,7 @@ fn scalars() -> Json {
         "Duration": {"type": "string", "pattern": patterns::DURATION},
         "At": {"anyOf": [
             unsigned(), ref_to("Duration"), {"type": "string", "format": "date-time"},
+            {"type": "string", "format": "date"},
         ]},
         "Timeout": {"type": "string", "pattern": timeout},
         "Key": {"type": "string", "minLength": 1, "maxLength": KEY_MAX_BYTES},

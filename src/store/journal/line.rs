@@ -46,7 +46,7 @@ pub(super) fn encode_writes(changes: &[KeyChange<KeyEntry>]) -> io::Result<Vec<u
     let mut text = Vec::new();
     for entry_changes in changes.chunk_by(|one, next| one.index == next.index) {
         let Some(first) = entry_changes.first() else { continue };
-        let (index, time) = (first.index.get(), rfc3339(first.wall_unix_ms));
+        let (index, time) = (first.index.get(), rfc3339(first.header.wall_unix_ms));
         let mut line = WriteLine { index, time, ..WriteLine::default() };
         for KeyChange { key, after, .. } in entry_changes {
             let (key, value) = (key.as_bytes(), after.as_ref().map(KeyEntry::value));

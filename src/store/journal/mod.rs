@@ -115,7 +115,7 @@ impl Journal {
                     let changes = changes.load(view.values()).map_err(io::Error::other)?;
                     file.append(&line::encode_writes(&changes)?, next)?;
                 }
-                Err(ReadError::Compacted { complete_from: next }) => {
+                Err(ReadError::Compacted { complete_from: next, .. }) => {
                     file.append(&line::encode_gap(from..next)?, next)?;
                 }
                 Err(error) => return Err(io::Error::other(error)),

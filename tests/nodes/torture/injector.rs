@@ -148,10 +148,9 @@ impl Injector {
         let killed = Instant::now();
         next_ack(clients, killed);
         // Entries that were in flight when the node died may have arrived.
-        let next = get(format!("/v1/log?from={}&limit=1", commit_index + 100));
         let other = &self.cluster.nodes[self.node_index(Role::Leader)];
         eventually("the leader trims its log", WAIT_TIMEOUT, || {
-            (other.send(&next).status == 410).then_some(())
+            (other.first_log_index() > commit_index + 100).then_some(())
         });
         let start = Instant::now();
         self.cluster.nodes[node_index].start();

@@ -1,10 +1,10 @@
 //! The steps around the traffic: a write before and after it, reading the keys and the log of each
 //! node, and deleting the keys.
 
-use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
-use bitacora_api::{LogEntry, PAGE_MAX, Page};
+use bitacora_api::{PAGE_MAX, Page, Record};
 use bitacora_client::tools::key_path;
 use bitacora_client::{Client, Error, Method, Request};
 use bitacora_verify::{Action, Change, Condition, Entry, NodeLog, Outcome, Scan};
@@ -13,7 +13,6 @@ use tokio::time::Instant;
 use super::nodes::Node;
 use super::run::VerifyRun;
 use crate::error::CliError;
-use crate::log::page_request;
 use crate::output;
 
 /// How long the cluster may take to accept a write, and the nodes to catch up.
@@ -132,70 +131,57 @@ async fn scan(run: &VerifyRun<'_>, node: &Node) -> Result<Option<Scan>, CliError
     Ok(None)
 }
 
-/// The log of a node from one index to another. Begins later if the node has trimmed its log.
+/// The log of a node from one index to another. Begins later if the node has pruned its history.
 async fn read_log(
     node_client: &Client,
     mut from: u64,
     upto: u64,
     prefix: &str,
 ) -> Result<Vec<Entry>, CliError> {
-    let (mut entries, mut revoked) = (Vec::new(), BTreeSet::new());
+    let mut entries: Vec<Entry> = Vec::new();
     while from <= upto {
-        let response = match node_client.send(&page_request(Some(from), PAGE_MAX)).await {
+        let request = Request::new(Method::GET, "/v1/log").query("from", Some(from));
+        let response = match node_client.send(&request.query("limit", Some(PAGE_MAX))).await {
             Ok(response) => response,
-            // The log was trimmed after the run began. Starts again at the first entry that is
-            // left.
+            // The history was pruned after the run began. Starts again at its oldest record.
             Err(error) => {
                 from = first_retained_index(&error).filter(|first| *first > from).ok_or(error)?;
                 entries.clear();
                 continue;
             }
         };
-        let before = entries.len();
+        let bad = |reason| Error::InvalidResponse { url: response.url.clone(), reason };
+        let next = response.header("bitacora-next-index").filter(|next| *next > from);
+        let Some(next) = next else { break };
         for line in response.lines() {
-            let bad = |reason| Error::InvalidResponse { url: response.url.clone(), reason };
-            let line = serde_json::from_slice(line).map_err(|error| bad(error.to_string()))?;
-            let is_denied = is_denied(&line, &mut revoked);
-            let mut entry = entry(line, prefix);
-            if is_denied {
-                entry.change = None;
-            }
+            let record = serde_json::from_slice(line).map_err(|error| bad(error.to_string()))?;
+            let entry = entry(record, prefix);
+            fill_gap(&mut entries, from..entry.index);
             from = entry.index.saturating_add(1);
             entries.push(entry);
         }
-        if entries.len() == before {
-            break;
-        }
+        fill_gap(&mut entries, from..next);
+        from = next;
     }
     Ok(entries)
+}
+
+/// The records that the token may not see have changed no key of this run.
+fn fill_gap(entries: &mut Vec<Entry>, indexes: Range<u64>) {
+    let term = entries.last().map_or(0, |last| last.term);
+    entries.extend(indexes.map(|index| Entry { index, term, change: None }));
 }
 
 /// The first entry that a node still has, if it refused a request for an older one.
 fn first_retained_index(error: &Error) -> Option<u64> {
     let Error::Refused { problem, .. } = error else { return None };
-    problem.more.first_index.filter(|_| problem.code == "log_trimmed")
+    problem.more.first_index.filter(|_| problem.code == "compacted")
 }
 
 /// Converts an entry for the verdict. Entries of other clients keep only their index and term.
-fn entry(line: LogEntry, prefix: &str) -> Entry {
-    let is_own = line.item.key.starts_with(prefix);
-    let entry = Entry::from(line);
-    Entry { change: entry.change.filter(|_| is_own), ..entry }
-}
-
-/// Whether the entry had no effect because its token was already revoked or expired. `revoked` has
-/// the names of revoked tokens, and the ids of expired ones.
-fn is_denied(entry: &LogEntry, revoked: &mut BTreeSet<String>) -> bool {
-    if entry.token.iter().chain(&entry.token_id).any(|it| revoked.contains(it)) {
-        return true;
-    }
-    match entry.action.as_deref() {
-        Some("revoke") => revoked.extend(entry.name.clone()),
-        Some("expire") => revoked.extend(entry.id.clone()),
-        Some("create") => revoked.retain(|name| Some(name) != entry.name.as_ref()),
-        _ => {}
-    }
-    false
+fn entry(mut record: Record, prefix: &str) -> Entry {
+    record.changes.retain(|change| change.item.key.starts_with(prefix));
+    record.into()
 }
 
 /// Deletes the keys of the run. An error is only printed: the verdict is valid anyway.
@@ -242,13 +228,14 @@ mod tests {
         let from = query.split('&').find_map(|pair| pair.strip_prefix("from="));
         let from: u64 = from.unwrap().parse().unwrap();
         let (status, kind, text) = if (3..=5).contains(&from) {
-            let gone = r#"{"code":"log_trimmed","first_index":6}"#;
+            let gone = r#"{"code":"compacted","first_index":6}"#;
             (StatusCode::GONE, "application/problem+json", gone.to_owned())
         } else {
             let line = |index| format!("{{\"index\":{index},\"term\":1,\"kind\":\"leader\"}}\n");
             (StatusCode::OK, "application/x-ndjson", (from..=9).take(2).map(line).collect())
         };
-        (status, [("content-type", kind), ("bitacora-node", "node1")], text)
+        let next = [("bitacora-next-index", (from + 2).to_string())];
+        (status, [("content-type", kind), ("bitacora-node", "node1")], next, text)
     }
 
     #[tokio::test]
@@ -266,37 +253,20 @@ mod tests {
     }
 
     #[test]
-    fn foreign_entries_keep_only_index_and_term() {
-        let read = |line: &str| entry(serde_json::from_str(line).unwrap(), "run/");
-        let put = read(
-            r#"{"index":7,"term":2,"time_ms":1,"node":"n","kind":"put","key":"run/k","value":"v",
-                "if_match":5}"#,
-        );
-        let condition = Condition::ModifiedAt(5);
-        let change = Change::Put { key: "run/k".into(), value: "v".into(), condition };
+    fn foreign_and_rejected_records_keep_only_index_and_term() {
+        let read = |rest: &str| {
+            entry(
+                serde_json::from_str(&format!(r#"{{"index":7,"term":2,{rest}}}"#)).unwrap(),
+                "run/",
+            )
+        };
+        let change =
+            Change::Put { key: "run/k".into(), value: "v".into(), condition: Condition::None };
+        let put = read(r#""changes":[{"op":"put","key":"run/k","value":"v"}]"#);
         assert_eq!(put, Entry { index: 7, term: 2, change: Some(change) });
-        let delete = read(r#"{"index":8,"term":2,"kind":"delete","key":"run/k","if_match":"*"}"#);
-        let change = Change::Delete { key: "run/k".into(), condition: Condition::Present };
-        assert_eq!(delete.change, Some(change));
-        let other = read(r#"{"index":9,"term":2,"kind":"put","key":"their/k","value":"secret"}"#);
-        assert_eq!(other, Entry { index: 9, term: 2, change: None });
-        let leader = read(r#"{"index":9,"term":3,"kind":"leader"}"#);
-        assert_eq!(leader.change, None);
-    }
-
-    #[test]
-    fn entries_after_token_revocation_are_denied() {
-        let mut revoked = BTreeSet::new();
-        let mut is_denied =
-            |line: &str| is_denied(&serde_json::from_str(line).unwrap(), &mut revoked);
-        let put = r#"{"index":7,"kind":"put","key":"k","value":"v","token":"ci","token_id":"07"}"#;
-        let end = r#"{"index":8,"kind":"token","action":"revoke","name":"ci","token_id":"00"}"#;
-        assert!(!is_denied(put) && !is_denied(end) && is_denied(put));
-        // A revoked token cannot revoke another one.
-        assert!(is_denied(
-            r#"{"index":9,"kind":"token","action":"expire","id":"00","token":"ci"}"#
-        ));
-        assert!(!is_denied(r#"{"index":10,"kind":"put","key":"k","value":"v","token_id":"00"}"#));
-        assert!(!is_denied(r#"{"index":11,"kind":"put","key":"k","value":"v"}"#));
+        let delete = read(r#""changes":[{"op":"delete","key":"run/k"}]"#);
+        assert!(matches!(delete.change, Some(Change::Delete { .. })));
+        assert_eq!(read(r#""changes":[{"op":"put","key":"their/k","value":"v"}]"#).change, None);
+        assert_eq!(read(r#""outcome":"rejected","keys":[{"key":"run/k"}]"#).change, None);
     }
 }

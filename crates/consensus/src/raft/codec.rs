@@ -9,6 +9,7 @@ use bitacora_types::Position;
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use openraft::EntryPayload;
 
+use super::entry::Stamp;
 use super::types::{
     Entry, LeaderId, LogId, MemberNode, Membership, Payload, SnapshotMeta, StoredMembership, Vote,
     log_id, position,
@@ -254,6 +255,10 @@ pub(super) fn put_entry(out: &mut BytesMut, entry: &Entry) {
         EntryPayload::Normal(payload) => out.put_slice(&payload.bytes),
         EntryPayload::Membership(membership) => put_membership(out, membership),
     }
+    if let Some(stamp) = &entry.stamp {
+        out.put_u64_le(stamp.wall_unix_ms);
+        put_text(out, Some(stamp.node.as_str()));
+    }
 }
 
 /// Decodes an entry. Its payload shares the buffer.
@@ -262,12 +267,9 @@ pub(super) fn decode_entry(mut bytes: Bytes) -> Result<Entry> {
     let kind = bytes.try_get_u8()?;
     let log_id = get_log_id(&mut bytes)?;
     let payload = match kind {
-        ENTRY_MEMBERSHIP => {
-            let membership = get_membership(&mut bytes)?;
-            ensure_fully_consumed(&bytes, EntryPayload::Membership(membership))?
-        }
-        ENTRY_BLANK => ensure_fully_consumed(&bytes, EntryPayload::Blank)?,
-        ENTRY_NORMAL => EntryPayload::Normal(Payload::from(bytes)),
+        ENTRY_MEMBERSHIP => EntryPayload::Membership(get_membership(&mut bytes)?),
+        ENTRY_BLANK => EntryPayload::Blank,
+        ENTRY_NORMAL => EntryPayload::Normal(Payload::from(std::mem::take(&mut bytes))),
         found => {
             return Err(CodecError::InvalidValue {
                 what: "an entry's kind",
@@ -275,7 +277,13 @@ pub(super) fn decode_entry(mut bytes: Bytes) -> Result<Entry> {
             });
         }
     };
-    Ok(Entry { log_id, payload })
+    let stamp = (!bytes.is_empty()).then(|| get_stamp(&mut bytes)).transpose()?;
+    ensure_fully_consumed(&bytes, Entry { log_id, payload, stamp })
+}
+
+fn get_stamp(bytes: &mut Bytes) -> Result<Box<Stamp>> {
+    let wall_unix_ms = bytes.try_get_u64_le()?;
+    Ok(Box::new(Stamp { node: get_text(bytes)?.ok_or(CodecError::Truncated)?, wall_unix_ms }))
 }
 
 /// A vote as it is stored in the log.
@@ -354,7 +362,7 @@ mod tests {
     }
 
     fn entry(index: u64, payload: EntryPayload<Payload, Membership>) -> Entry {
-        Entry { log_id: log_id(3, index), payload }
+        Entry { log_id: log_id(3, index), payload, stamp: None }
     }
 
     fn meta() -> SnapshotMeta {
@@ -604,7 +612,7 @@ mod tests {
             prop_assert_eq!(decode_chunk(encode_chunk(&chunk)), Ok(chunk));
             let first = previous.map_or(0, |id| id.index + 1);
             prop_assume!(first + 5 < INDEX_MAX);
-            let entry = |(index, payload)| Entry { log_id: log_id(term, index), payload };
+            let entry = |(index, payload)| Entry { log_id: log_id(term, index), payload, stamp: None };
             let entries: Vec<Entry> = (first..).zip(payloads).map(entry).collect();
             for entry in &entries {
                 prop_assert_eq!(decode_entry(encode_entry(entry)), Ok(entry.clone()));

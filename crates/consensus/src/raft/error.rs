@@ -10,7 +10,6 @@ use std::io;
 use bitacora_types::{Index, NodeName};
 use openraft::errors::{ClientWriteError, Fatal, LinearizableReadError, RaftError};
 
-use super::codec::CodecError;
 use super::types::TypeConfig;
 use crate::followers::DiskSpace;
 use crate::identity::IdentityError;
@@ -176,21 +175,9 @@ impl From<RaftError<TypeConfig, LinearizableReadError<TypeConfig>>> for BarrierE
 /// Why entries cannot be read from the log.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadLogError {
-    /// They were purged: the log starts later.
-    #[error("the log begins at index {first}")]
-    Trimmed {
-        /// The first index that can be read.
-        first: Index,
-    },
     /// The log is corrupt or the disk failed.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// An entry is not valid.
-    #[error("an entry cannot be decoded: {0}")]
-    Codec(#[from] CodecError),
-    /// A proposal is not valid.
-    #[error("a proposal cannot be decoded: {0}")]
-    Proposal(#[from] bitacora_state::command::DecodeError),
     /// The node is stopping.
     #[error("the node is stopping")]
     Stopping,

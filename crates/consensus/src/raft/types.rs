@@ -9,6 +9,7 @@ use bitacora_telemetry::TraceContext;
 use bitacora_types::{Index, NodeName, NodeUrl, Position, Term};
 use bytes::Bytes;
 
+pub(crate) use super::entry::Entry;
 use super::runtime::Runtime;
 
 openraft::declare_raft_types!(
@@ -16,12 +17,12 @@ openraft::declare_raft_types!(
     pub TypeConfig:
         D = Payload,
         R = Outcome,
+        Entry = Entry,
         Node = MemberNode,
         AsyncRuntime = Runtime,
         LeaderId = openraft::impls::leader_id_std::LeaderId<Self::Term, Self::NodeId>,
 );
 
-pub(crate) type Entry = openraft::alias::EntryOf<TypeConfig>;
 pub(crate) type LogId = openraft::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::alias::VoteOf<TypeConfig>;
 pub(crate) type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;

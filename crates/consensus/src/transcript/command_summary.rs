@@ -17,6 +17,7 @@ pub(super) fn describe_command(command: Option<&Command>, language: LogLanguage)
         Some(Command::Delete { key, .. }) => ("delete", "borrar", vec![key.as_bytes()]),
         Some(Command::Txn(txn)) => match txn.kind {
             TxnKind::Write => ("set", "guardar", written_keys(txn)),
+            TxnKind::Undo(_) => ("undo", "deshacer", written_keys(txn)),
             TxnKind::General | TxnKind::Tagged(_) | TxnKind::Batch => {
                 ("transaction", "transacción", written_keys(txn))
             }

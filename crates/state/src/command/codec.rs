@@ -46,6 +46,7 @@ const KIND_TAGGED_TXN: u8 = 13;
 const KIND_RENEW_TOKEN: u8 = 14;
 const KIND_ROTATE_TOKEN: u8 = 15;
 const KIND_EXPIRE_TOKEN: u8 = 16;
+const KIND_UNDO: u8 = 17;
 
 /// Why bytes cannot be decoded as a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -100,7 +101,11 @@ pub fn encode_proposal(proposal: &Proposal) -> Bytes {
 pub fn command_hash(command: &Command) -> u128 {
     let mut out = BytesMut::with_capacity(1 + encoded_size_hint(command));
     out.put_u8(command_kind(command));
-    put_body(&mut out, command);
+    match command {
+        // The rest depends on the state when the request arrives, so it differs in a retry.
+        Command::Txn(Txn { kind: TxnKind::Undo(index), .. }) => out.put_u64_le(index.get()),
+        _ => put_body(&mut out, command),
+    }
     xxh3_128(&out)
 }
 
@@ -114,6 +119,7 @@ const fn command_kind(command: &Command) -> u8 {
             TxnKind::Tagged(_) => KIND_TAGGED_TXN,
             TxnKind::Write => KIND_WRITE,
             TxnKind::Batch => KIND_BATCH,
+            TxnKind::Undo(_) => KIND_UNDO,
         },
         Command::Upgrade { .. } => KIND_UPGRADE,
         Command::Idempotent { .. } => KIND_IDEMPOTENT,
@@ -147,8 +153,10 @@ fn put_body(out: &mut BytesMut, command: &Command) {
             put_key(out, key);
         }
         Command::Txn(txn) => {
-            if let TxnKind::Tagged(tag) = txn.kind {
-                out.put_u64_le(tag);
+            match txn.kind {
+                TxnKind::Tagged(tag) => out.put_u64_le(tag),
+                TxnKind::Undo(index) => out.put_u64_le(index.get()),
+                TxnKind::General | TxnKind::Write | TxnKind::Batch => {}
             }
             txn::put_txn(out, txn);
         }
@@ -320,6 +328,10 @@ impl<'a> Decoder<'a> {
             }
             KIND_BATCH => Command::Txn(Txn { kind: TxnKind::Batch, ..self.txn(0)? }),
             KIND_TXN => Command::Txn(self.txn(0)?),
+            KIND_UNDO => {
+                let kind = TxnKind::Undo(Index::new(self.u64("index")?));
+                Command::Txn(Txn { kind, ..self.txn(0)? })
+            }
             KIND_TAGGED_TXN => {
                 let kind = TxnKind::Tagged(self.u64("tag")?);
                 Command::Txn(Txn { kind, ..self.txn(0)? })

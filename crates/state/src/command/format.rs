@@ -8,10 +8,10 @@ use std::fmt;
 pub struct Format(u8);
 
 impl Format {
-    /// A new cluster starts with this format. Lower numbers have all values in the snapshot.
-    pub const OLDEST: Self = Self(10);
+    /// A new cluster starts with this format. Lower numbers have a history without records.
+    pub const OLDEST: Self = Self(11);
     /// The newest format that this release reads.
-    pub const NEWEST: Self = Self(10);
+    pub const NEWEST: Self = Self(11);
 
     /// Any format, for example that of a peer with a newer release.
     pub const fn new(number: u8) -> Self {

@@ -17,9 +17,11 @@ pub use self::format::{Format, UnsupportedFormat};
 pub use self::rights::Denied;
 pub use self::token::{NewToken, Principal, TokenChange, TokenExpiry, TokenOutcome};
 
+use std::collections::BTreeSet;
+
 use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Value, WriteId};
 
-use self::txn::{KeyRange, Txn, TxnError, TxnKind, TxnOp, TxnResult};
+use self::txn::{Txn, TxnError, TxnKind, TxnOp, TxnResult};
 
 /// A command with the data that the leader adds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -133,17 +135,15 @@ impl Command {
         }
     }
 
-    /// Whether the command sets or removes one of these keys, if its conditions hold. Keys that are
-    /// removed with their lease do not count.
-    pub fn writes_to(&self, keys: &KeyRange) -> bool {
+    /// The keys that it sets or removes if its conditions hold, without those of ranges and leases.
+    pub(crate) fn written_keys(&self) -> BTreeSet<Key> {
+        let mut keys = BTreeSet::new();
         match self.without_write_id() {
-            Self::Put { key, .. } | Self::Delete { key, .. } => keys.contains(key),
-            Self::Txn(txn) => txn.writes_to(keys),
-            Self::Idempotent { .. }
-            | Self::Cancel { .. }
-            | Self::Upgrade { .. }
-            | Self::Token(_) => false,
+            Self::Put { key, .. } | Self::Delete { key, .. } => keys.extend([key.clone()]),
+            Self::Txn(txn) => txn.collect_written_keys(&mut keys),
+            _ => {}
         }
+        keys
     }
 
     /// How much space it may need.

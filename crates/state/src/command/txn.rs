@@ -3,6 +3,7 @@
 //! Conditions treat missing keys and empty ranges as etcd does, so that etcd's clients can use the
 //! same transactions.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::RangeBounds;
 
@@ -30,6 +31,9 @@ pub enum TxnKind {
     Write,
     /// Puts and deletes of distinct keys. No route makes it.
     Batch,
+    /// Like `Batch`, and reverts the entry with this index. Without operations it is rejected: that
+    /// settles the id of an undo that a node has refused.
+    Undo(Index),
 }
 
 /// Conditions and operations that are applied atomically.
@@ -84,21 +88,20 @@ impl Txn {
         self.then.iter().chain(&self.otherwise).map(growth).max().unwrap_or_default()
     }
 
-    /// Whether the transaction may set or remove one of these keys.
-    pub(super) fn writes_to(&self, keys: &KeyRange) -> bool {
-        self.then.iter().chain(&self.otherwise).any(|op| match op {
-            TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Add { key, .. } => {
-                keys.contains(key)
+    /// Adds the single keys that either branch sets or removes.
+    pub(super) fn collect_written_keys(&self, keys: &mut BTreeSet<Key>) {
+        for op in self.then.iter().chain(&self.otherwise) {
+            match op {
+                TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Add { key, .. } => {
+                    keys.insert(key.clone());
+                }
+                TxnOp::Delete { keys: range } => {
+                    keys.extend(range.single_key().and_then(|key| Key::new(key).ok()));
+                }
+                TxnOp::Txn(txn) | TxnOp::Branch(txn) => txn.collect_written_keys(keys),
+                _ => {}
             }
-            TxnOp::Delete { keys: deleted } => keys.overlaps(deleted),
-            TxnOp::Get { .. }
-            | TxnOp::List { .. }
-            | TxnOp::Scan { .. }
-            | TxnOp::Grant { .. }
-            | TxnOp::Revoke { .. }
-            | TxnOp::Compact { .. } => false,
-            TxnOp::Txn(txn) | TxnOp::Branch(txn) => txn.writes_to(keys),
-        })
+        }
     }
 }
 
@@ -215,7 +218,7 @@ pub enum TxnOp {
         /// Only if it was granted by this entry. Another lease may have the same id by now.
         granted: Option<Index>,
     },
-    /// Makes the states before an entry unreadable. Their changes stay in the history.
+    /// Makes the states before an entry unreadable for etcd's API. Their changes stay in the history.
     Compact {
         /// The index of the entry, which must be later than the last one.
         before: Index,
@@ -296,7 +299,7 @@ impl KeyRange {
     }
 
     /// Whether a key can be in both ranges.
-    fn overlaps(&self, other: &Self) -> bool {
+    pub fn overlaps(&self, other: &Self) -> bool {
         let is_before =
             |end: &Option<Vec<u8>>, start: &Vec<u8>| end.as_ref().is_some_and(|end| end <= start);
         !is_before(&self.end, &other.start) && !is_before(&other.end, &self.start)

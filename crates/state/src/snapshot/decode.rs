@@ -139,11 +139,11 @@ impl<'a, R: Read> Decoder<'a, R> {
         view.tokens = self.tokens(view.applied())?;
         view.compacted_index = Index::new(self.u64("compacted index")?);
         let (sequence, value_id) = (self.u64("frontier")?, self.u64("frontier")?);
-        let index = Index::new(self.u64("frontier")?);
-        if index > view.next_index() || i64::try_from(sequence.max(value_id)).is_err() {
+        let (changes_end, index) = (Index::new(self.u64("revision")?), view.next_index());
+        if changes_end > index || i64::try_from(sequence.max(value_id)).is_err() {
             return Err(SnapshotError::Corrupt("its counters are not valid"));
         }
-        view.changes = ChangeHistory::from(Frontier { sequence, value_id, index });
+        view.changes = ChangeHistory::new(Frontier { sequence, value_id, index }, changes_end);
         view.values.first_id = value_id;
         if self.array::<16>("state hash")? != view.hash().with_digests(omitted).to_bytes() {
             return Err(SnapshotError::Corrupt("its entries do not match its state hash"));

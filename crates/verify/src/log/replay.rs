@@ -62,12 +62,14 @@ pub(super) fn check(
         while let Some((_, checkpoint)) = checkpoints.next_if(|(at, _)| at < index) {
             compare(&state, &checkpoint, coverage, out);
         }
-        let Some(change) = &entry.change else { continue };
+        let number = by_index.get(index);
+        let operation = number.and_then(|number| history.operations.get(*number));
+        // An entry that belongs to an operation, but has no change, is a delete of a missing key.
+        let Some(change) = entry.change.as_ref().or_else(|| operation?.change()) else { continue };
         let key = change.effects().next().map_or("", |(key, _)| key);
         let before = state.modified(key);
-        let changed = state.apply(*index, change);
-        if let Some(number) = by_index.get(index)
-            && let Some(operation) = history.operations.get(*number)
+        let changed = (entry.change.is_some() || before.is_none()) && state.apply(*index, change);
+        if let Some((number, operation)) = number.zip(operation)
             && let Some(message) = outcome_mismatch(operation, changed, before)
         {
             let message = format!("{message} at index {index}");
@@ -121,6 +123,9 @@ fn outcome_mismatch(operation: &Operation, changed: bool, before: Option<u64>) -
             describe_index(*actual),
             describe_index(before)
         )),
+        _ if changed && !operation.change()?.condition().holds(before) => {
+            Some("the change was applied, but its condition did not hold".to_owned())
+        }
         _ => None,
     }
 }

@@ -94,7 +94,13 @@ fn has_no_phantom(history: &History) -> bool {
 }
 
 fn lost_write(history: &mut History) -> Option<()> {
-    let (_, index) = *acknowledged(history).first()?;
+    let (number, index) = *acknowledged(history).first()?;
+    // A delete of a missing key has no change in its record either.
+    let operation = &history.operations[number];
+    let is_delete = matches!(operation.change(), Some(Change::Delete { .. }));
+    if is_delete && !matches!(operation.outcome, Outcome::Changed { existed: Some(true), .. }) {
+        return None;
+    }
     for log in &mut history.logs {
         log.entries.iter_mut().filter(|entry| entry.index == index).for_each(|e| e.change = None);
     }

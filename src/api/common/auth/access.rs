@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use axum::http::Extensions;
 use bitacora_security::secret::KeyId;
-use bitacora_state::Owner;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_state::command::{Denied, Principal};
+use bitacora_state::{Action, HistoryItem, Owner};
 use bitacora_types::{Key, PrincipalName, Right, TokenId, TokenName};
 
 use crate::api::App;
@@ -159,6 +159,27 @@ impl Access {
         Ok(lease)
     }
 
+    /// Whether the client may see a part of a record.
+    pub(crate) fn may_see(&self, item: &HistoryItem) -> bool {
+        let header = item.header();
+        let needs_admin = matches!(header.action, Action::Token(..) | Action::Membership { .. });
+        let token = match self {
+            Self::AuthDisabled | Self::Admin(_) | Self::Node(_) => return true,
+            Self::Anonymous => return false,
+            Self::Certificate(_) => return !needs_admin,
+            Self::Token(_, token) if token.rights.admin => return true,
+            Self::Token(_, token) => token,
+        };
+        let may_read = |key: &[u8]| token.rights.read.iter().any(|prefix| key.starts_with(prefix));
+        match (item.key(), &header.action) {
+            (Some(key), _) => may_read(key.as_bytes()),
+            (None, Action::Leader(_) | Action::Upgrade(_)) => true,
+            (None, _) => {
+                !needs_admin && (header.author.as_str() == token.name.as_str() || may_read(b""))
+            }
+        }
+    }
+
     /// The principal to record in the log.
     pub(crate) fn principal(&self) -> Option<Principal> {
         let (token, name) = match self {
@@ -201,5 +222,19 @@ impl RequestedKeys<KeyRange> {
     /// The keys, if the client may read them.
     pub(crate) fn authorize_read(self, access: &Access) -> Result<KeyRange, ApiError> {
         access.check_keys(Right::Read, &self.0).map(|()| self.0)
+    }
+
+    /// The keys, for a reader that checks each one with [`Access::may_see`]; `None` for all keys. It
+    /// is an error if the client may read none of them.
+    pub(crate) fn authorize_overlap(self, access: &Access) -> Result<Option<KeyRange>, ApiError> {
+        if self.0 == KeyRange::all() {
+            return Ok(None);
+        }
+        if let Access::Token(_, token) = access
+            && token.rights.read.iter().any(|it| self.0.overlaps(&KeyRange::prefix(it.to_vec())))
+        {
+            return Ok(Some(self.0));
+        }
+        self.authorize_read(access).map(Some)
     }
 }

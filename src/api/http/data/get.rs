@@ -7,13 +7,13 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_admission::Class;
 use bitacora_api::{Folder, Item, Page};
-use bitacora_os::clock::{parse_rfc3339, rfc3339};
 use bitacora_state::command::txn::KeyRange;
 use bitacora_telemetry::metrics::ReadResult;
-use bitacora_types::{ClusterId, Index, Key, Value, parse_duration, whole_ms};
+use bitacora_types::{ClusterId, Index, Key, Value};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::{Instant, timeout};
 
+use super::moment::Moment;
 use super::parse;
 use crate::api::App;
 use crate::api::common::auth::access::RequestedKeys;
@@ -47,8 +47,6 @@ const AT: Param = Param::new(
     ParamKind::Text("At", None),
     "Reads an earlier state: after an index, at a time, or this long ago.",
 );
-/// How far the clock of a client may be ahead.
-const CLOCK_SKEW_MAX_MS: u64 = 5000;
 /// Parameters of `GET /v1/kv/{key}`.
 pub(crate) const GET_PARAMS: &[Param] = &[
     CONSISTENCY,
@@ -114,7 +112,8 @@ pub(crate) struct ReadOptions {
 
 impl ReadOptions {
     /// Takes the parameters that all reads have. The handler takes its own ones afterwards.
-    pub(crate) fn take(Context { app, params, .. }: &mut Context) -> Result<Self, ApiError> {
+    pub(crate) fn take(context: &mut Context) -> Result<Self, ApiError> {
+        let params = &mut context.params;
         let consistency = params.consistency()?;
         let max_staleness = params.duration("max_staleness")?;
         let min_index = params.number("min_index", 0, u64::MAX)?.map(Index::new);
@@ -123,30 +122,13 @@ impl ReadOptions {
                           or remove max_staleness";
             return Err(ApiError::new(ErrorCode::BadParameter, detail));
         }
-        let (at, at_unix_ms) = match params.text("at")? {
+        let (at, at_unix_ms) = match Moment::take_past(context, "at")? {
             None => (None, None),
-            Some(text) => match text.parse() {
-                Ok(index) => (Some(Index::new(index)), None),
-                Err(_) => (None, Some(parse_past_time(&text, app.store.wall_unix_ms())?)),
-            },
+            Some(Moment::Index(index)) => (Some(index), None),
+            Some(Moment::Time(first, _)) => (None, Some(first)),
         };
         Ok(Self { consistency, max_staleness, min_index, at, at_unix_ms })
     }
-}
-
-/// Parses a time or an age to milliseconds since 1970.
-fn parse_past_time(text: &str, now_unix_ms: u64) -> Result<u64, ApiError> {
-    let ago = |age| now_unix_ms.saturating_sub(whole_ms(age));
-    let reason = match parse_duration(text).ok().map(ago).or_else(|| parse_rfc3339(text)) {
-        Some(unix_ms) if unix_ms <= now_unix_ms.saturating_add(CLOCK_SKEW_MAX_MS) => {
-            return Ok(unix_ms);
-        }
-        Some(_) => format!("{text} is in the future: it is {} now", rfc3339(now_unix_ms)),
-        None => format!(
-            "must be an index, an age like 10m, or a time like 2026-12-31T23:59:00Z, found {text:?}"
-        ),
-    };
-    Err(params::bad_parameter("at", reason))
 }
 
 /// How a page is encoded.

@@ -6,7 +6,7 @@ use bitacora_api::{self as api, History};
 use bitacora_types::{Index, Key, KeyEntry};
 
 use super::get;
-use super::watch::change_json;
+use super::records::change_json;
 use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::{json_len, to_json};
@@ -56,6 +56,7 @@ pub(crate) async fn history(
 }
 
 fn entry(change: &KeyChange<KeyEntry>) -> api::KeyChange {
-    let (index, time_ms) = (Some(change.index.get()), Some(change.wall_unix_ms));
-    api::KeyChange { index, time_ms, ..change_json(change) }
+    let (index, time_ms) = (Some(change.index.get()), Some(change.header.wall_unix_ms));
+    let author = Some(change.header.author.as_str().to_owned());
+    api::KeyChange { index, time_ms, author, ..change_json(change) }
 }

@@ -1,176 +1,217 @@
-//! `GET /v1/log`: a page of committed entries, or an unbounded stream, as NDJSON or server-sent
-//! events.
+//! `GET /v1/log`: a page of records, or an unbounded stream, as NDJSON or server-sent events.
 
-use std::fmt::Write;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::HeaderValue;
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 use bitacora_admission::Budget;
+use bitacora_api::Bookmark;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_types::Index;
+use bitacora_state::{Author, HistoryItem, RecordPage, RecordScan};
+use bitacora_types::{Index, Right, whole_ms};
 use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use http_body::Frame;
-use tokio::time::Instant;
 
 use super::framing::{self, Framing};
-use super::log_entry::entry_json;
+use super::moment::Moment;
+use super::records;
 use crate::api::App;
+use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed};
-use crate::api::common::fields::to_json;
+use crate::api::common::headers::INDEX;
 use crate::api::common::read;
 use crate::api::http::extract::Context;
-use crate::api::http::params::{self, Param, ParamKind, TIMEOUT_MAX};
-use crate::store::{
-    EntryKind, LogEntry, LogPage, Store, StoreError, Subscriber, SubscriptionId, Topic,
-};
+use crate::api::http::params::{self, Param, ParamKind};
+use crate::store::{StateView, StoreError, Subscriber, SubscriptionId, Topic};
 
-/// Entries in one page of a stream.
+/// Records in one page of a stream.
 const FOLLOW_PAGE_LEN: usize = 256;
-/// A page with `prefix=` ends after this many bytes, or after reading this many entries.
-const PAGE_MAX_BYTES: usize = 256 << 10;
-const SCANNED_ENTRIES_MAX: usize = 50_000;
-/// Header of a page: the index at which the next page begins.
+/// Headers of a page.
 const NEXT_INDEX: &str = "bitacora-next-index";
+const HAS_MORE: &str = "bitacora-has-more";
+const NO_END: Index = Index::new(u64::MAX);
 /// Parameters of `GET /v1/log`.
 pub(crate) const LOG_PARAMS: &[Param] = &[
+    params::KEY,
+    params::PREFIX,
+    params::START,
+    params::END,
+    Param::new("author", ParamKind::Text("Text", None), "Only records with this `author`."),
+    Param::new("since", ParamKind::Text("At", None), "Only records from this index or time on."),
+    Param::new("until", ParamKind::Text("At", None), "Only records up to this index or time."),
+    Param::new("reverse", ParamKind::Flag(false), "Whether the newest record is first."),
     Param::new(
         "from",
-        ParamKind::Number(0, u64::MAX, None),
-        "The first index; default: the oldest.",
-    ),
-    Param::new(
-        "last",
-        ParamKind::Number(0, u64::MAX, None),
-        "Without `from`: begins this many entries before the end of the log.",
+        ParamKind::Text("At", None),
+        "Where the page begins; default: the oldest record, or with `reverse` the newest.",
     ),
     params::LIMIT,
-    Param::new("follow", ParamKind::Flag(false), "Whether new entries follow; `limit` is ignored."),
-    Param::new(
-        "prefix",
-        ParamKind::Text("Text", None),
-        "Only writes of keys that begin with this.",
-    ),
+    Param::new("follow", ParamKind::Flag(false), "Whether new records follow; `limit` is ignored."),
     framing::MAX_STALENESS,
 ];
 
 /// `GET /v1/log`.
-pub(crate) async fn log(context: Context) -> Result<Response, ApiError> {
-    let Context { app, head, access, budget, mut params, .. } = context;
-    let from = params.number("from", 0, u64::MAX)?.map(Index::new);
-    let last = params.number("last", 0, u64::MAX)?;
-    let limit = params.limit()?;
-    let follow = params.flag("follow", false)?;
-    let keys = params.bytes("prefix").map(KeyRange::prefix);
-    let max_staleness = framing::take_max_staleness(&mut params)?;
-    let framing = Framing::from_accept(&head.headers);
-    let from = framing::resume_index(&head.headers)?.or(from);
-    let from = from.or_else(|| app.store.log_tail_start(last?));
-    let staleness = app.store.staleness();
-    let name = format!("log {keys:?} {framing:?}");
-    let encoder = Arc::new(PageEncoder { keys, framing });
-    let entries = LogFeed { app: app.clone(), budget: budget.clone(), name, encoder };
-    let (first, next) = entries.page(from, if follow { FOLLOW_PAGE_LEN } else { limit }).await?;
+pub(crate) async fn log(mut context: Context) -> Result<Response, ApiError> {
+    let feed = LogFeed::new(&mut context)?;
+    let params = &mut context.params;
+    let (limit, is_reverse) = (params.limit()?, params.flag("reverse", false)?);
+    let (follow, max_staleness) =
+        (params.flag("follow", false)?, framing::take_max_staleness(params)?);
+    if follow && (is_reverse || params.len_of("until") > 0) {
+        return Err(params::bad_parameter("follow", "works neither with reverse nor with until"));
+    }
+    let (staleness, applied) = (feed.app.store.staleness(), feed.app.store.next_index().previous());
+    let (start, end) = take_bounds(&mut context, is_reverse).await?;
+    let Context { app, access, budget, .. } = context;
+    let (limit, end) = if follow { (FOLLOW_PAGE_LEN, NO_END) } else { (limit, end) };
+    let end = if is_reverse { end.min(applied.map_or(Index::default(), Index::next)) } else { end };
+    let page = feed.first_page(start, end, is_reverse, limit).await?;
     let mut response = if follow {
-        let start = (Some(first), app.store.subscribe(Topic::log(), next));
-        feed::stream_response(&app, budget, entries, start, (max_staleness, access))
+        let start = page.items.first().map_or(page.rest.start, HistoryItem::index);
+        let start = (None, app.store.subscribe(Topic::log(), start));
+        feed::stream_response(&app, budget, feed, start, (max_staleness, access))
     } else {
-        let mut page = feed::with_headers(first.into(), framing.content_type());
-        page.headers_mut().insert(NEXT_INDEX, next.get().into());
-        page
+        let mut response = feed.page_response(page.items).await?;
+        set_page_headers(response.headers_mut(), &page.rest, is_reverse);
+        response
     };
+    response.headers_mut().extend(applied.map(|index| (INDEX, index.get().into())));
     read::set_staleness_header(response.headers_mut(), staleness);
     Ok(response)
+}
+
+/// The first index, if the request has a lower bound, and the index after the last one.
+async fn take_bounds(
+    context: &mut Context,
+    is_reverse: bool,
+) -> Result<(Option<Index>, Index), ApiError> {
+    let (since, until) = (Moment::take_past(context, "since")?, Moment::take(context, "until")?);
+    let take = if is_reverse { Moment::take } else { Moment::take_past };
+    let from = take(context, "from")?;
+    let resumed = framing::resume_index(&context.head.headers)?.filter(|_| !is_reverse);
+    let from = resumed.map(Moment::Index).or(from);
+    let (mut start, mut end) = (None, NO_END);
+    for bound in since.into_iter().chain(from.filter(|_| !is_reverse)) {
+        start = start.max(Some(bound.first_index(context).await?));
+    }
+    for bound in until.into_iter().chain(from.filter(|_| is_reverse)) {
+        end = end.min(bound.index_after(context).await?);
+    }
+    Ok((start, end))
+}
+
+fn set_page_headers(headers: &mut HeaderMap, rest: &Range<Index>, is_reverse: bool) {
+    let has_more = !rest.is_empty();
+    let next = if is_reverse { rest.end.previous().filter(|_| has_more) } else { Some(rest.start) };
+    if let Some(next) = next {
+        headers.insert(NEXT_INDEX, next.get().into());
+    }
+    headers.insert(HAS_MORE, HeaderValue::from_static(if has_more { "true" } else { "false" }));
 }
 
 struct LogFeed {
     app: App,
     budget: Budget,
     name: String,
-    encoder: Arc<PageEncoder>,
-}
-
-impl LogFeed {
-    /// Encodes at most `limit` entries. Also returns the index to continue at.
-    async fn page(&self, from: Option<Index>, limit: usize) -> Result<(Bytes, Index), StoreError> {
-        self.budget.wait_for_memory().await?;
-        let (store, encoder) = (&self.app.store, self.encoder.clone());
-        let behind = store.next_index().get().saturating_sub(from.unwrap_or_default().get());
-        let is_short = encoder.keys.is_none() || behind <= FOLLOW_PAGE_LEN as u64;
-        if is_short && store.is_log_cached(from) {
-            return encoder.encode(store, from, limit).map(|(text, next)| (text.into(), next));
-        }
-        let budget = self.budget.clone();
-        let encode = move |store: &Store| {
-            // Other pages may have taken the memory while this one has waited for its turn.
-            budget.admit()?;
-            let (text, next) = encoder.encode(store, from, limit)?;
-            Ok((budget.hold(text.into()), next))
-        };
-        self.app.store.run_blocking(&self.budget, Instant::now() + TIMEOUT_MAX, encode).await?
-    }
-}
-
-struct PageEncoder {
-    /// Only entries that write one of these keys.
-    keys: Option<KeyRange>,
+    /// Only if the client may read all of them. Otherwise the cursor of a page could reveal a key.
+    searched_keys: Option<KeyRange>,
+    filter: Arc<Filter>,
     framing: Framing,
 }
 
-impl PageEncoder {
-    fn encode(
-        &self,
-        store: &Store,
-        mut from: Option<Index>,
-        limit: usize,
-    ) -> Result<(String, Index), StoreError> {
-        let Some(keys) = &self.keys else {
-            let LogPage { entries, next } = store.read_log(from, limit as u64)?;
-            return Ok((encode_entries(&entries, self.framing), next));
-        };
-        let (mut text, mut remaining, mut read) = (String::new(), limit, 0);
-        loop {
-            let page = match (store.read_log(from, FOLLOW_PAGE_LEN as u64), from) {
-                // The log was trimmed while it was read.
-                (Err(StoreError::LogTrimmed { .. }), Some(next)) if read > 0 => {
-                    return Ok((text, next));
-                }
-                (page, _) => page?,
-            };
-            let LogPage { mut entries, mut next } = page;
-            read += entries.len();
-            let is_end = entries.is_empty() || read >= SCANNED_ENTRIES_MAX;
-            entries.retain(|entry| writes_to(entry, keys));
-            if let Some(beyond) = entries.get(remaining) {
-                next = beyond.position.index;
-                entries.truncate(remaining);
-            }
-            remaining = remaining.saturating_sub(entries.len());
-            text.push_str(&encode_entries(&entries, self.framing));
-            if is_end || remaining == 0 || text.len() >= PAGE_MAX_BYTES {
-                return Ok((text, next));
-            }
-            from = Some(next);
-        }
-    }
+struct Filter {
+    access: Access,
+    keys: Option<KeyRange>,
+    author: Option<Author>,
 }
 
-fn writes_to(entry: &LogEntry, keys: &KeyRange) -> bool {
-    match &entry.kind {
-        EntryKind::Proposal(proposal) => proposal.command.writes_to(keys),
-        EntryKind::Leader | EntryKind::Membership { .. } => false,
+impl LogFeed {
+    fn new(
+        Context { app, head, access, budget, params, .. }: &mut Context,
+    ) -> Result<Self, ApiError> {
+        let keys = params.key_range()?.authorize_overlap(access)?;
+        let author = params.text("author")?.map(|text| text.parse::<Author>()).transpose();
+        let author = author.map_err(|error| params::bad_parameter("author", error))?;
+        let framing = Framing::from_accept(&head.headers);
+        let name = format!("log {keys:?} {author:?} {framing:?} {:?}", access.principal());
+        let searched_keys =
+            keys.clone().filter(|keys| access.check_keys(Right::Read, keys).is_ok());
+        let filter = Arc::new(Filter { access: access.clone(), keys, author });
+        Ok(Self { app: app.clone(), budget: budget.clone(), name, searched_keys, filter, framing })
+    }
+
+    async fn page(
+        &self,
+        indexes: Range<Index>,
+        is_reverse: bool,
+        limit: usize,
+    ) -> Result<RecordPage, StoreError> {
+        let scan = RecordScan { indexes, is_reverse, keys: self.searched_keys.clone(), limit };
+        let filter = self.filter.clone();
+        let is_wanted = move |item: &HistoryItem| {
+            filter.author.as_ref().is_none_or(|author| *author == item.header().author)
+                && filter.keys.as_ref().is_none_or(|keys| item.is_within(keys))
+                && filter.access.may_see(item)
+        };
+        self.app.store.read_records(&self.budget, scan, is_wanted).await
+    }
+
+    /// Without `start`, the page is bounded by the oldest record.
+    async fn first_page(
+        &self,
+        start: Option<Index>,
+        end: Index,
+        is_reverse: bool,
+        limit: usize,
+    ) -> Result<RecordPage, StoreError> {
+        let mut first =
+            start.unwrap_or_else(|| self.app.store.with_state(StateView::records_start));
+        loop {
+            match self.page(first..end, is_reverse, limit).await {
+                // It was pruned meanwhile. The loop ends, because each turn begins later.
+                Err(StoreError::Compacted { first: oldest, .. })
+                    if start.is_none() && first < oldest && oldest < end =>
+                {
+                    first = oldest;
+                }
+                page => return page,
+            }
+        }
+    }
+
+    fn encode(&self, items: Vec<HistoryItem>) -> Chunks {
+        let source = (&self.app.store, &self.budget);
+        records::encode_lines(source, items, self.framing, records::header_json)
+    }
+
+    /// An error in the first chunk is still the response. A later one breaks the connection.
+    async fn page_response(&self, items: Vec<HistoryItem>) -> Result<Response, StoreError> {
+        let mut chunks = self.encode(items);
+        let (first, second) =
+            (chunks.try_next().await?.unwrap_or_default(), chunks.try_next().await?);
+        let body = match second {
+            None => first.into(),
+            Some(second) => {
+                let loaded = [first, second].map(|chunk| Ok(self.budget.hold(chunk)));
+                Body::from_stream(stream::iter(loaded).chain(chunks))
+            }
+        };
+        Ok(feed::with_headers(body, self.framing.content_type()))
     }
 }
 
 impl Feed for LogFeed {
     fn content_type(&self) -> HeaderValue {
-        self.encoder.framing.content_type()
+        self.framing.content_type()
     }
 
     fn error_frame(&self, error: StoreError) -> Frame<Bytes> {
-        self.encoder.framing.error_frame(error)
+        self.framing.error_frame(error)
     }
 
     fn cache_key(&self, _: SubscriptionId) -> Option<&str> {
@@ -182,68 +223,13 @@ impl Feed for LogFeed {
         _: SubscriptionId,
         from: Index,
     ) -> Result<(Chunks, Option<Index>), StoreError> {
-        let (text, next) = self.page(Some(from), FOLLOW_PAGE_LEN).await?;
-        Ok((feed::single_chunk(text), Some(next)))
+        let RecordPage { items, rest } = self.page(from..NO_END, false, FOLLOW_PAGE_LEN).await?;
+        Ok((self.encode(items), Some(rest.start)))
     }
 
     fn bookmark(&self, subscriber: &Subscriber, age: Option<Duration>) -> Option<Bytes> {
-        let age = age.filter(|_| self.encoder.framing == Framing::ServerSentEvents)?.as_millis();
         let upto = framing::read_upto(&self.app.store, subscriber)?;
-        // With `prefix=`, the last entry that was sent may be old. A client that connects again
-        // must not ask for what is no longer in the log.
-        let id = self.encoder.keys.is_some().then(|| format!("id: {upto}\n"));
-        Some(format!("{}: {age} ms old\n\n", id.unwrap_or_default()).into())
-    }
-}
-
-fn encode_entries(entries: &[LogEntry], framing: Framing) -> String {
-    let mut text = String::new();
-    for entry in entries {
-        let document = to_json(&entry_json(entry));
-        // Writing to a String cannot fail.
-        let _ = match framing {
-            Framing::Ndjson => writeln!(text, "{document}"),
-            Framing::ServerSentEvents => {
-                writeln!(text, "id: {}\ndata: {document}\n", entry.position.index)
-            }
-        };
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use bitacora_state::command::{
-        Command, NewToken, Principal, Proposal, TokenChange, TokenExpiry,
-    };
-    use bitacora_types::{Position, Rights, Term, TokenId, TokenName};
-    use serde_json::{Value as Json, json};
-
-    use super::*;
-
-    #[test]
-    fn an_entry_names_its_token_and_a_new_token_shows_no_hash() {
-        let line = |change| {
-            let by = Some(Principal { token: TokenId::ADMIN, name: TokenName::admin().into() });
-            let (origin, command) = ("node1".parse().unwrap(), Command::Token(change));
-            let proposal = Proposal { wall_unix_ms: 1, origin, principal: by, command };
-            let position = Position { term: Term::new(1), index: Index::new(2) };
-            json!(entry_json(&LogEntry { position, kind: EntryKind::Proposal(proposal) }))
-        };
-        let head = |more: Json| {
-            let mut line = json!({
-                "index": 2, "term": 1, "time_ms": 1, "node": "node1", "token": "admin",
-                "token_id": "0000000000000000", "kind": "token",
-            });
-            line.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-            line
-        };
-        let id = TokenId::new(0xab);
-        let (name, rights) = ("ci".parse().unwrap(), Rights::default());
-        let new = NewToken { id, name, hash: [7; 32], rights, expiry: TokenExpiry::default() };
-        let created = json!({"action": "create", "name": "ci", "id": "00000000000000ab"});
-        assert_eq!(line(TokenChange::Create(new)), head(created));
-        let expired = json!({"action": "expire", "id": "00000000000000ab"});
-        assert_eq!(line(TokenChange::Expire { id, expires_unix_ms: 0 }), head(expired));
+        let mark = Bookmark { index: upto.get(), staleness_ms: age.map(whole_ms) };
+        Some(self.framing.event_frame("bookmark", Some(upto), &mark).into())
     }
 }

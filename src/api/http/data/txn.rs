@@ -1,6 +1,4 @@
 //! Transactions: `POST /v1/txn`, and `POST /v1/kv/{key}?op=add`.
-//!
-//! The JSON form of a transaction is also what `GET /v1/log` shows.
 
 use bitacora_state::command::Command;
 use bitacora_state::command::txn::{

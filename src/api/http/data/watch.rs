@@ -1,30 +1,30 @@
 //! `GET /v1/watch`: the changes of keys, as they are applied.
 
-use std::fmt::Write;
 use std::time::Duration;
 
 use axum::http::HeaderValue;
 use axum::response::Response;
 use bitacora_admission::Budget;
-use bitacora_api::{self as api, WatchEvent};
+use bitacora_api::WatchEvent;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_types::{Index, KeyEntry, whole_ms};
+use bitacora_state::{HistoryItem, RecordHeader};
+use bitacora_types::{Index, whole_ms};
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt};
 use http_body::Frame;
 use tokio::time::Instant;
 
 use super::framing::{self, Framing};
+use super::moment::Moment;
+use super::records;
 use crate::api::App;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed};
-use crate::api::common::fields::{item, key_item, to_json};
+use crate::api::common::fields::{item, to_json};
 use crate::api::common::read;
 use crate::api::http::extract::Context;
 use crate::api::http::params::{self, Param, ParamKind};
 use crate::store::{
-    Consistency, KeyChange, ListQuery, STREAM_READ_TIMEOUT, StateView, Store, StoreError,
-    Subscriber, SubscriptionId, into_batches,
+    Consistency, ListQuery, STREAM_READ_TIMEOUT, Store, StoreError, Subscriber, SubscriptionId,
 };
 
 /// Keys in one line of the current state.
@@ -38,39 +38,31 @@ pub(crate) const WATCH_PARAMS: &[Param] = &[
     params::END,
     Param::new(
         "from",
-        ParamKind::Number(0, u64::MAX, None),
-        "The first index; default: the next one.",
+        ParamKind::Text("At", None),
+        "The first index, or its time; default: the next one.",
     ),
     Param::new("state", ParamKind::Flag(false), "Sends the current keys first; not with `from`."),
     Param::new("prev", ParamKind::Flag(false), "Adds what the key was before each change."),
     framing::MAX_STALENESS,
 ];
 
-pub(super) fn change_json(
-    KeyChange { key, before, after, .. }: &KeyChange<KeyEntry>,
-) -> api::KeyChange {
-    let item = |entry| item(key, entry);
-    api::KeyChange {
-        item: after.as_ref().map_or_else(|| key_item(key.as_bytes()), item),
-        op: if after.is_some() { "put" } else { "delete" }.to_owned(),
-        prev: before.as_ref().map(item),
-        ..api::KeyChange::default()
-    }
-}
-
 /// `GET /v1/watch`.
-pub(crate) async fn watch(context: Context) -> Result<Response, ApiError> {
-    let Context { app, head, access, budget, mut params, .. } = context;
-    let keys = params.key_range()?.authorize_read(&access)?;
-    let from = params.number("from", 0, u64::MAX)?.map(Index::new);
+pub(crate) async fn watch(mut context: Context) -> Result<Response, ApiError> {
+    let keys = context.params.key_range()?.authorize_read(&context.access)?;
+    let from = Moment::take_past(&mut context, "from")?;
+    let params = &mut context.params;
     let with_state = params.flag("state", false)?;
     let with_prev = params.flag("prev", false)?;
-    let max_staleness = framing::take_max_staleness(&mut params)?;
+    let max_staleness = framing::take_max_staleness(params)?;
     if with_state && from.is_some() {
         return Err(params::bad_parameter("state", "gives the current keys, so it needs no from="));
     }
     // A browser reconnects with the same URL, and sends its last event id.
-    let from = framing::resume_index(&head.headers)?.or(from);
+    let from = match framing::resume_index(&context.head.headers)?.map(Moment::Index).or(from) {
+        Some(from) => Some(from.first_index(&context).await?),
+        None => None,
+    };
+    let Context { app, head, access, budget, .. } = context;
     let framing = Framing::from_accept(&head.headers);
     let staleness = app.store.staleness();
     let name = format!("{keys:?} {with_prev} {framing:?}");
@@ -86,10 +78,7 @@ pub(crate) async fn watch(context: Context) -> Result<Response, ApiError> {
         state,
         start: next,
     };
-    let first = app.store.with_state(StateView::history_start);
-    if next < first {
-        return Err(StoreError::Compacted { first }.into());
-    }
+    app.store.with_state(|state| state.check_retained(next)).map_err(StoreError::from)?;
     let start = (None, app.store.subscribe(feed.keys.clone(), next));
     let mut response = feed::stream_response(&app, budget, feed, start, (max_staleness, access));
     read::set_staleness_header(response.headers_mut(), staleness);
@@ -159,11 +148,9 @@ impl Feed for WatchFeed {
         changes
             .sort_unstable_by(|one, other| (one.index, &one.key).cmp(&(other.index, &other.key)));
         changes.iter_mut().filter(|_| !self.with_prev).for_each(|change| change.before = None);
-        let hold = feed::hold_changes(&self.budget, &changes);
-        let lengths = changes.chunk_by(|one, next| one.index == next.index).map(<[_]>::len);
-        let mut lines = Lines { lengths: lengths.rev().collect(), framing: self.framing, left: 0 };
-        let batches = self.app.store.load_batches(&self.budget, into_batches(changes));
-        Ok((hold(batches.map_ok(move |batch| lines.encode(&batch)).boxed()), Some(next)))
+        let items = changes.into_iter().map(HistoryItem::Change).collect();
+        let source = (&self.app.store, &self.budget);
+        Ok((records::encode_lines(source, items, self.framing, header_json), Some(next)))
     }
 
     fn bookmark(&self, subscriber: &Subscriber, age: Option<Duration>) -> Option<Bytes> {
@@ -180,44 +167,12 @@ impl Feed for WatchFeed {
     }
 }
 
-/// One line for each entry of the log, with all its changes.
-struct Lines {
-    /// The number of changes in each line that has not begun. The next one is last.
-    lengths: Vec<usize>,
-    framing: Framing,
-    /// How many changes the current line lacks.
-    left: usize,
-}
-
-impl Lines {
-    fn encode(&mut self, changes: &[KeyChange<KeyEntry>]) -> Bytes {
-        let mut text = String::new();
-        for change in changes {
-            self.write_change(&mut text, change);
-        }
-        text.into()
-    }
-
-    fn write_change(&mut self, text: &mut String, change: &KeyChange<KeyEntry>) {
-        let index = change.index;
-        // Writing to a String cannot fail.
-        if self.left > 0 {
-            text.push(',');
-        } else {
-            self.left = self.lengths.pop().unwrap_or(1);
-            if self.framing == Framing::ServerSentEvents {
-                let _ = write!(text, "id: {index}\ndata: ");
-            }
-            let time = change.wall_unix_ms;
-            let _ = write!(text, "{{\"index\":{index},\"time_ms\":{time},\"changes\":[");
-        }
-        text.push_str(&to_json(&change_json(change)));
-        self.left -= 1;
-        if self.left == 0 {
-            text.push_str(match self.framing {
-                Framing::Ndjson => "]}\n",
-                Framing::ServerSentEvents => "]}\n\n",
-            });
-        }
-    }
+/// A watch has only applied changes, so it omits the rest of the header.
+fn header_json(header: &RecordHeader) -> String {
+    to_json(&WatchEvent {
+        index: Some(header.position.index.get()),
+        time_ms: Some(header.wall_unix_ms),
+        author: Some(header.author.as_str().to_owned()),
+        ..WatchEvent::default()
+    })
 }

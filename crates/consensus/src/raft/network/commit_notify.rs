@@ -73,7 +73,7 @@ mod tests {
     use crate::raft::types::{Entry, LogId, Vote, log_id};
 
     fn blank(index: u64) -> Entry {
-        Entry { log_id: log_id(1, index), payload: EntryPayload::Blank }
+        Entry { log_id: log_id(1, index), payload: EntryPayload::Blank, stamp: None }
     }
 
     /// Entries after `prev` up to `last`, sent when `committed` was the commit index.

@@ -26,8 +26,9 @@ use crate::context::Context;
 use crate::followers::ProgressTracker;
 use crate::raft::codec;
 use crate::raft::election::backoff::ElectionBackoff;
+use crate::raft::entry::Stamp;
 use crate::raft::error::ReadLogError;
-use crate::raft::types::{Entry, LogId, Payload, TypeConfig, Vote, position};
+use crate::raft::types::{Entry, LogId, Payload, TypeConfig, Vote, is_write, position};
 
 /// Maximum bytes that a reader gets at a time: as much as a message to a follower has.
 pub(super) const READ_MAX_BYTES: u64 = 1 << 20;
@@ -243,7 +244,13 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         let mut first = None;
         let mut last = None;
         let mut payloads = Vec::new();
-        for entry in entries {
+        for mut entry in entries {
+            if !is_write(&entry) && entry.stamp.is_none() {
+                // This node has created it. Replication and applying read it from the log.
+                let Context { name, os, .. } = &*self.context;
+                let (node, wall_unix_ms) = (name.clone(), os.clock.wall_unix_ms());
+                entry.stamp = Some(Box::new(Stamp { node, wall_unix_ms }));
+            }
             first.get_or_insert(entry.log_id);
             last = Some(entry.log_id);
             payloads.push(codec::encode_entry(&entry));

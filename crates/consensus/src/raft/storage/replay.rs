@@ -8,8 +8,7 @@ use std::io;
 use std::path::Path;
 
 use bitacora_os::Os;
-use bitacora_state::command::{Proposal, decode_proposal};
-use bitacora_state::{ReadError, State};
+use bitacora_state::{EntryContent, ReadError, State};
 use bitacora_types::{Index, Key, Position};
 use bitacora_wal::ReadOnlyLog;
 use openraft::EntryPayload;
@@ -65,17 +64,13 @@ pub(crate) fn replay_files(
         && let entries = read(&log, state.current().next_index(), READ_BYTES)?
         && !entries.is_empty()
     {
-        for Entry { log_id, payload } in entries {
+        for entry in entries {
+            let (log_id, content) = (entry.log_id, entry.content().map_err(invalid)?);
             meta.last_log_id = Some(log_id);
-            let proposal = match payload {
-                EntryPayload::Normal(it) => Some(decode_proposal(&it.bytes).map_err(invalid)?),
-                EntryPayload::Membership(membership) => {
-                    meta.last_membership = StoredMembership::new(Some(log_id), membership);
-                    None
-                }
-                EntryPayload::Blank => None,
-            };
-            apply(&mut state, position(log_id), proposal.as_ref(), salvage.as_deref_mut())
+            if let EntryPayload::Membership(membership) = entry.payload {
+                meta.last_membership = StoredMembership::new(Some(log_id), membership);
+            }
+            apply(&mut state, position(log_id), &content, salvage.as_deref_mut())
                 .map_err(invalid)?;
         }
     }
@@ -88,11 +83,11 @@ pub(crate) fn replay_files(
 fn apply(
     state: &mut State,
     at: Position,
-    proposal: Option<&Proposal>,
+    content: &EntryContent,
     mut salvage: Option<&mut Salvage>,
 ) -> Result<(), ReadError> {
     loop {
-        match (state.apply_blocking(at, proposal.cloned()), &mut salvage) {
+        match (state.apply_blocking(at, content.clone()), &mut salvage) {
             (Err(ReadError::Damaged(Some(key))), Some(salvage))
                 if !salvage.lost_keys.contains(&key) =>
             {

@@ -15,13 +15,10 @@
 //! - After a long snapshot, the next one waits until so much was applied that it is worth its
 //!   cost. So a node writes mostly the data of its clients. If the disk has too little space, the
 //!   wait ends.
-//! - Entries that were in the log below an installed snapshot are never shown. They may be
-//!   entries of a deposed leader that were never committed.
 
 mod blocking;
 
 use std::io;
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
@@ -30,9 +27,9 @@ use bitacora_config::LogConfig;
 use bitacora_os::panic::AbortOnPanicGuard;
 use bitacora_os::{LockGuard, lock, process};
 use bitacora_state::command::txn::{Txn, TxnKind};
-use bitacora_state::command::{self, Command, Outcome, Proposal};
+use bitacora_state::command::{Command, Outcome};
 use bitacora_state::snapshot::{self, Form};
-use bitacora_state::{ReadError, State, StateHash, StateView};
+use bitacora_state::{EntryContent, ReadError, State, StateHash, StateView};
 use bitacora_storage::Storage;
 use bitacora_telemetry::metrics::{OkOrError, SnapshotOp};
 use bitacora_types::{Index, whole_ms};
@@ -196,13 +193,11 @@ impl Shared {
     }
 }
 
-/// What openraft asks for at the start, and which part of the log can be shown.
+/// What openraft asks for at the start.
 #[derive(Default, Clone)]
 struct AppliedMeta {
     log_id: Option<LogId>,
     membership: StoredMembership,
-    /// From this index on, the log has the entries that were committed.
-    visible_from: Index,
 }
 
 impl StateMachine {
@@ -213,8 +208,7 @@ impl StateMachine {
         context: Arc<Context>,
     ) -> Self {
         let (log_id, membership) = (meta.last_log_id, meta.last_membership);
-        // openraft has corrected the log before anyone reads it.
-        let last = AppliedMeta { log_id, membership, visible_from: Index::default() };
+        let last = AppliedMeta { log_id, membership };
         let since_snapshot =
             SinceSnapshot::snapshot(&state.view(), Some(context.os.clock.monotonic()));
         let applied = watch::Sender::new(last.log_id.map(|id| Index::new(id.index)));
@@ -294,13 +288,6 @@ impl StateMachine {
         (state.view(), SnapshotMeta { last_log_id: log_id, last_membership: membership })
     }
 
-    /// The range of entries that were applied and that the log can show, if it still has them.
-    pub(crate) fn applied_log_range(&self) -> Range<Index> {
-        let state = AbortOnPanicGuard::new(self.shared.state.read());
-        let applied = state.current().applied();
-        self.last().visible_from..applied.map_or(Index::default(), |at| at.index.next())
-    }
-
     /// For a snapshot that openraft has requested.
     fn builder(&self) -> SnapshotBuilder {
         let builder = self.begin_checkpoint();
@@ -357,7 +344,7 @@ impl StateMachine {
 
     async fn apply_entry(&self, entry: Entry) -> io::Result<Outcome> {
         let at = position(entry.log_id);
-        let proposal = decode_proposal(&entry)?;
+        let content = decode_content(&entry)?;
         if self.shared.gaps == GapPolicy::Refused
             && let Some(applied) = self.with_state(StateView::applied)
             && at.index != applied.index.next()
@@ -368,20 +355,20 @@ impl StateMachine {
             );
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
-        let is_heavy = |Proposal { command, .. }: &Proposal| {
+        let is_heavy = |command: &Command| {
             matches!(command.without_write_id(), Command::Txn(_))
                 && self.with_state(|state| state.apply_cost(command, HEAVY_COST)) == HEAVY_COST
         };
-        let tag = proposal.as_ref().and_then(|proposal| match proposal.command {
-            Command::Txn(Txn { kind: TxnKind::Tagged(tag), .. }) => Some(tag),
+        let tag = match content.command() {
+            Some(Command::Txn(Txn { kind: TxnKind::Tagged(tag), .. })) => Some(*tag),
             _ => None,
-        });
+        };
         if self.with_state(|state| self.shared.storage.is_flush_overdue(state)) {
             Box::pin(self.wait_for_flush(at.index)).await?;
         }
-        let is_light = !proposal.as_ref().is_some_and(is_heavy);
+        let is_light = !content.command().is_some_and(is_heavy);
         let outcome =
-            match is_light.then(|| self.change_state(&entry, |state| state.apply(at, proposal))) {
+            match is_light.then(|| self.change_state(&entry, |state| state.apply(at, content))) {
                 Some(Ok(outcome)) => outcome,
                 Some(Err(_)) | None => Box::pin(self.apply_blocking(&entry)).await?,
             };
@@ -427,11 +414,8 @@ impl StateMachine {
     }
 }
 
-fn decode_proposal(entry: &Entry) -> io::Result<Option<Proposal>> {
-    let EntryPayload::Normal(payload) = &entry.payload else { return Ok(None) };
-    command::decode_proposal(&payload.bytes)
-        .map(Some)
-        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+fn decode_content(entry: &Entry) -> io::Result<EntryContent> {
+    entry.content().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
@@ -512,8 +496,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let before = {
             let mut current = AbortOnPanicGuard::new(shared.state.write());
             let (log_id, membership) = (meta.last_log_id, meta.last_membership.clone());
-            let visible_from = log_id.map_or(Index::default(), |id| Index::new(id.index).next());
-            *self.last() = AppliedMeta { log_id, membership, visible_from };
+            *self.last() = AppliedMeta { log_id, membership };
             std::mem::replace(&mut *current, state)
         };
         // Dropping millions of keys takes seconds. Nothing needs to wait for it.

@@ -7,28 +7,22 @@ use std::time::Duration;
 
 use bitacora_os::disk::{Disk, SystemDisk};
 use bitacora_os::fake::MemDisk;
-use bitacora_state::State;
 use bitacora_tasks::Tasks;
-use bitacora_types::{ClusterId, Index, Position, RaftId, Term};
+use bitacora_types::{ClusterId, RaftId};
 use bitacora_wal::thread::{Limits, LogThread, spawn};
 use bitacora_wal::{CreatePolicy, NoopObserver, Options, open};
 use futures_util::stream;
-use openraft::storage::{
-    RaftLogStorage, RaftLogStorageExt, RaftSnapshotBuilder, RaftStateMachine, StorageHelper,
-};
+use openraft::storage::{RaftLogStorage, RaftSnapshotBuilder, RaftStateMachine, StorageHelper};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, StorageError};
 
-use super::log_reader::readable_range;
 use super::log_storage::LogStorage;
 use super::state_machine::StateMachine;
 use crate::context::Context;
 use crate::context::tests::context;
 use crate::followers::ProgressTracker;
-use crate::raft::encode_snapshot_meta;
-use crate::raft::error::ReadLogError;
 use crate::raft::snapshot::files::recover_on;
-use crate::raft::types::{Entry, SnapshotMeta, TypeConfig, log_id};
+use crate::raft::types::{Entry, TypeConfig, log_id};
 
 /// What a store needs while it is in use: the thread of its log, and its directory.
 struct StoreGuard {
@@ -114,7 +108,7 @@ async fn a_node_starts_although_its_log_lacks_the_entry_of_the_commit_hint() {
 }
 
 fn blank(index: u64) -> Entry {
-    Entry { log_id: log_id(1, index), payload: EntryPayload::Blank }
+    Entry { log_id: log_id(1, index), payload: EntryPayload::Blank, stamp: None }
 }
 
 async fn apply(machine: &mut StateMachine, index: u64) {
@@ -151,54 +145,4 @@ async fn a_snapshot_that_waited_for_space_has_the_newest_state() {
         _ = building => panic!("the wait ended"),
         () = stopping => {}
     }
-}
-
-/// The end of the range that a reader may read from `from` on. An error has the first index that
-/// can be read.
-fn readable_end(log: &LogStorage, machine: &StateMachine, from: u64) -> Result<u64, u64> {
-    match readable_range(machine, &log.wal, Index::new(from)) {
-        Ok(range) => Ok(range.end.get().max(from)),
-        Err(ReadLogError::Trimmed { first }) => Err(first.get()),
-        Err(error) => panic!("{error}"),
-    }
-}
-
-#[tokio::test]
-async fn uncommitted_entries_below_an_installed_snapshot_are_never_read() {
-    let (disk, dir) = (Arc::new(MemDisk::new()), Path::new("/data"));
-    let (thread, mut log, mut machine) = store(disk.clone(), dir);
-    log.blocking_append((0..=5).map(blank)).await.unwrap();
-    for committed in 0..=2 {
-        apply(&mut machine, committed).await;
-    }
-    assert_eq!([0, 3].map(|from| readable_end(&log, &machine, from)), [Ok(3), Ok(3)]);
-
-    // The next leader has other entries at indexes 3 to 5, and a snapshot that covers them.
-    let meta = SnapshotMeta { last_log_id: Some(log_id(2, 9)), ..SnapshotMeta::default() };
-    let mut state = State::new();
-    state.apply(Position { term: Term::new(2), index: Index::new(9) }, None).unwrap();
-    let (other, _) = recover_on(disk.clone(), Path::new("/other")).unwrap();
-    let sent = other.checkpoint(&state.view(), encode_snapshot_meta(&meta)).unwrap();
-    let mut incoming = bitacora_storage::IncomingSnapshot::new(
-        machine.storage().clone(),
-        sent.stream_bytes(),
-        true,
-    );
-    let snapshot =
-        Arc::new(incoming.append(&sent.read_stream(0, u64::MAX).unwrap()).unwrap().unwrap()).into();
-    machine.install_snapshot(&meta, snapshot).await.unwrap();
-    // openraft purges the log only after this, so a reader may come before.
-    let is_safe = |log: &LogStorage, machine: &StateMachine| {
-        let early = (0..=9).all(|from| readable_end(log, machine, from) == Err(10));
-        early && readable_end(log, machine, 10) == Ok(10)
-    };
-    assert!(is_safe(&log, &machine));
-
-    // The node stops before the log is purged, and starts again.
-    drop((log, machine));
-    thread.close().unwrap();
-    let (_thread, mut log, mut machine) = store(disk, dir);
-    let mut start = StorageHelper::new(&mut log, &mut machine).with_id(1);
-    start.get_initial_state().await.unwrap();
-    assert!(is_safe(&log, &machine));
 }

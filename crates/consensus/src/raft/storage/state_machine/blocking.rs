@@ -14,7 +14,7 @@ use bitacora_tasks::OnError;
 use bitacora_types::{Index, whole_ms};
 use tokio::time::{Instant, timeout};
 
-use super::{Shared, StateMachine, decode_proposal};
+use super::{Shared, StateMachine, decode_content};
 use crate::raft::snapshot::files::{SnapshotFiles, snapshot_meta};
 use crate::raft::types::{Entry, position};
 
@@ -183,13 +183,12 @@ impl StateMachine {
         let (tasks, at) = (&self.shared.context.tasks, position(entry.log_id));
         loop {
             self.attach_tables();
-            let (mut next, proposal) =
-                (AbortOnPanicGuard::new(self.shared.state.read()).clone(), decode_proposal(entry)?);
+            let (mut next, content) =
+                (AbortOnPanicGuard::new(self.shared.state.read()).clone(), decode_content(entry)?);
             let apply = move || {
-                let cost = proposal
-                    .as_ref()
-                    .map_or(0, |it| next.current().apply_cost(&it.command, COST_MAX));
-                Ok::<_, ReadError>((next.apply_blocking(at, proposal)?, cost, next))
+                let cost =
+                    content.command().map_or(0, |it| next.current().apply_cost(it, COST_MAX));
+                Ok::<_, ReadError>((next.apply_blocking(at, content)?, cost, next))
             };
             let applied = tasks.spawn_blocking("apply", apply).await.map_err(io::Error::other)?;
             let replaced = applied.and_then(|(outcome, cost, next)| {

@@ -1,0 +1,72 @@
+//! An entry of the log. Unlike openraft's own, it says when a leader has appended an entry that has
+//! no proposal, so that the records of leaders and members have a time.
+
+use std::fmt;
+
+use bitacora_state::command::{DecodeError, decode_proposal};
+use bitacora_state::{Action, EntryContent};
+use bitacora_types::NodeName;
+use openraft::EntryPayload;
+use openraft::entry::{RaftEntry, RaftPayload};
+
+use super::types::{CommittedLeaderId, LogId, Membership, Payload};
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Entry {
+    pub(crate) log_id: LogId,
+    pub(crate) payload: EntryPayload<Payload, Membership>,
+    /// `None` for a proposal, which has its own, and until the leader appends the entry to its log.
+    pub(crate) stamp: Option<Box<Stamp>>,
+}
+
+/// Which node has created an entry, and when.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    pub(crate) node: NodeName,
+    /// Milliseconds since 1970.
+    pub(crate) wall_unix_ms: u64,
+}
+
+impl Entry {
+    /// What the state applies.
+    pub(crate) fn content(&self) -> Result<EntryContent, DecodeError> {
+        let action = match &self.payload {
+            EntryPayload::Normal(payload) => {
+                return decode_proposal(&payload.bytes).map(EntryContent::Proposal);
+            }
+            EntryPayload::Blank => Action::Leader(self.stamp.as_ref().map(|it| it.node.clone())),
+            EntryPayload::Membership(membership) => {
+                let name = |id: u64| membership.get_node(&id).map(|node| node.name.clone());
+                Action::Membership {
+                    voters: membership.voter_ids().filter_map(name).collect(),
+                    learners: membership.non_write_voter_ids().filter_map(name).collect(),
+                }
+            }
+        };
+        let wall_unix_ms = self.stamp.as_ref().map_or(0, |stamp| stamp.wall_unix_ms);
+        Ok(EntryContent::Event { wall_unix_ms, action })
+    }
+}
+
+impl fmt::Display for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.log_id, self.payload)
+    }
+}
+
+impl RaftEntry for Entry {
+    type CommittedLeaderId = CommittedLeaderId;
+    type Payload = EntryPayload<Payload, Membership>;
+
+    fn new(log_id: LogId, payload: Self::Payload) -> Self {
+        Self { log_id, payload, stamp: None }
+    }
+
+    fn log_id_parts(&self) -> (&CommittedLeaderId, u64) {
+        (&self.log_id.leader_id, self.log_id.index)
+    }
+
+    fn get_membership(&self) -> Option<Membership> {
+        self.payload.get_membership()
+    }
+}

@@ -1,0 +1,311 @@
+//! The record of an entry: who has proposed it, when, and with which outcome
+//! (`docs/adr/0040-one-record-for-each-entry.md`).
+//!
+//! The history stores a record as consecutive [`HistoryItem`]s, at least one. Each of them has the
+//! header, so an item that is found by its key needs no second read.
+
+mod codec;
+
+use std::str::FromStr;
+use std::sync::Arc;
+
+use bitacora_types::{
+    Index, IndexEntry, Key, NodeName, Position, PrincipalName, Term, TokenName, ValidationError,
+    WriteId, names,
+};
+
+use crate::changes::KeyChange;
+use crate::command::txn::{KeyRange, Txn, TxnKind, TxnOp, TxnResult};
+use crate::command::{Command, Format, Outcome, Proposal, TokenChange, TokenOutcome};
+use crate::kv::StateView;
+
+/// What all items of a record have in common. It is the same on every node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecordHeader {
+    pub position: Position,
+    /// The leader's wall clock in milliseconds since 1970.
+    pub wall_unix_ms: u64,
+    pub author: Author,
+    pub action: Action,
+    pub outcome: RecordOutcome,
+    /// The id that the client gave to the write.
+    pub write_id: Option<WriteId>,
+}
+
+/// Who has requested an entry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Author {
+    /// A token or a certificate.
+    Client(PrincipalName),
+    /// A client of a node that requires no token.
+    Anonymous,
+    /// The cluster itself.
+    Cluster,
+}
+
+impl Author {
+    /// Its name. No token name has a colon.
+    pub fn as_str(&self) -> &str {
+        match self {
+            Self::Client(name) => name.as_str(),
+            Self::Anonymous => "system:anonymous",
+            Self::Cluster => "system:cluster",
+        }
+    }
+}
+
+impl FromStr for Author {
+    type Err = ValidationError;
+
+    fn from_str(text: &str) -> Result<Self, ValidationError> {
+        let system = [Self::Anonymous, Self::Cluster].into_iter().find(|it| it.as_str() == text);
+        system.map_or_else(|| text.parse().map(Self::Client), Ok)
+    }
+}
+
+/// What an entry is for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Action {
+    /// Sets or deletes keys.
+    Write,
+    /// Reverts the entry with this index.
+    Undo(Index),
+    /// Ends leases that have expired.
+    Expiry,
+    /// Grants or revokes a lease.
+    Lease,
+    /// Hides old revisions from etcd's API.
+    Compaction,
+    /// A transaction that only reads.
+    Read,
+    /// Cancels the write with the id in the header.
+    Cancel,
+    /// Allows commands of this format.
+    Upgrade(Format),
+    /// Changes the token with this name. An unknown token has none.
+    Token(TokenAction, Option<TokenName>),
+    /// The first entry of this leader.
+    Leader(Option<NodeName>),
+    /// Changes the members.
+    Membership { voters: Vec<NodeName>, learners: Vec<NodeName> },
+}
+
+names! {
+    /// How a token is changed.
+    TokenAction {
+        Create = "create",
+        Renew = "renew",
+        Rotate = "rotate",
+        Revoke = "revoke",
+        Expire = "expire",
+    }
+}
+
+/// Whether an entry has taken effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordOutcome {
+    /// It has, although it may have changed no key.
+    Applied,
+    /// It has changed nothing.
+    Rejected(Rejection),
+    /// It repeats the entry with this index, and has changed nothing.
+    Duplicate(Index),
+}
+
+names! {
+    /// Why an entry has changed nothing.
+    Rejection {
+        PreconditionFailed = "precondition_failed",
+        TxnFailed = "txn_failed",
+        PermissionDenied = "permission_denied",
+        WriteCancelled = "write_cancelled",
+        IdempotencyKeyReused = "idempotency_key_reused",
+        /// A cancellation has come after its write.
+        TooLate = "too_late",
+    }
+}
+
+/// A part of a record. It has a sequence number.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HistoryItem<E = IndexEntry> {
+    /// One of the changes of its entry.
+    Change(KeyChange<E>),
+    /// The entry has changed no key. It would have written this one, or it names none.
+    Unchanged(Arc<RecordHeader>, Option<Key>),
+}
+
+impl<E> HistoryItem<E> {
+    pub fn header(&self) -> &Arc<RecordHeader> {
+        match self {
+            Self::Change(KeyChange { header, .. }) | Self::Unchanged(header, _) => header,
+        }
+    }
+
+    /// The index of its entry.
+    pub fn index(&self) -> Index {
+        self.header().position.index
+    }
+
+    /// The key that it changes or names.
+    pub fn key(&self) -> Option<&Key> {
+        match self {
+            Self::Change(change) => Some(&change.key),
+            Self::Unchanged(_, key) => key.as_ref(),
+        }
+    }
+
+    /// Whether it has one of these keys.
+    pub fn is_within(&self, keys: &KeyRange) -> bool {
+        self.key().is_some_and(|key| keys.contains(key))
+    }
+
+    pub fn as_change(&self) -> Option<&KeyChange<E>> {
+        if let Self::Change(change) = self { Some(change) } else { None }
+    }
+
+    pub fn into_change(self) -> Option<KeyChange<E>> {
+        if let Self::Change(change) = self { Some(change) } else { None }
+    }
+}
+
+impl HistoryItem {
+    /// Its memory if it shares nothing, without large values.
+    pub fn memory_len(&self) -> usize {
+        let unchanged = || size_of::<Self>() + self.key().map_or(0, |key| key.as_bytes().len());
+        size_of::<RecordHeader>() + self.as_change().map_or_else(unchanged, KeyChange::memory_len)
+    }
+}
+
+/// The content of a committed entry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum EntryContent {
+    Proposal(Proposal),
+    /// An entry of consensus itself. Applying it only adds its record.
+    Event {
+        /// The leader's wall clock in milliseconds since 1970.
+        wall_unix_ms: u64,
+        action: Action,
+    },
+}
+
+impl EntryContent {
+    /// The command of a proposal.
+    pub const fn command(&self) -> Option<&Command> {
+        if let Self::Proposal(proposal) = self { Some(&proposal.command) } else { None }
+    }
+}
+
+impl From<Option<Proposal>> for EntryContent {
+    /// `None` is the first entry of an unknown leader.
+    fn from(proposal: Option<Proposal>) -> Self {
+        let event = Self::Event { wall_unix_ms: 0, action: Action::Leader(None) };
+        proposal.map_or(event, Self::Proposal)
+    }
+}
+
+impl Default for RecordHeader {
+    fn default() -> Self {
+        let position = Position { term: Term::new(0), index: Index::default() };
+        Self::of_cluster(position, 0, Action::Write)
+    }
+}
+
+impl RecordHeader {
+    pub(crate) const fn of_cluster(position: Position, wall_unix_ms: u64, action: Action) -> Self {
+        let (author, outcome) = (Author::Cluster, RecordOutcome::Applied);
+        Self { position, wall_unix_ms, author, action, outcome, write_id: None }
+    }
+
+    /// The header that a proposal has if it takes effect on `state`.
+    pub(crate) fn of_proposal(state: &StateView, position: Position, proposal: &Proposal) -> Self {
+        let action = action(state, &proposal.command);
+        let author = match (&proposal.principal, &action) {
+            (Some(principal), _) => Author::Client(principal.name.clone()),
+            (None, Action::Expiry | Action::Upgrade(_) | Action::Token(TokenAction::Expire, _)) => {
+                Author::Cluster
+            }
+            (None, _) => Author::Anonymous,
+        };
+        let write_id = match &proposal.command {
+            Command::Idempotent { id, .. } | Command::Cancel { id } => Some(id.clone()),
+            _ => None,
+        };
+        Self { author, write_id, ..Self::of_cluster(position, proposal.wall_unix_ms, action) }
+    }
+
+    /// The header of an entry that has changed no key.
+    pub(crate) fn with_outcome(&self, command: &Command, outcome: &Outcome) -> Self {
+        use RecordOutcome::{Applied, Duplicate, Rejected};
+        let outcome = match (command.without_write_id(), outcome) {
+            (Command::Cancel { .. }, Outcome::Cancelled)
+            | (_, Outcome::Token(TokenOutcome::Applied)) => Applied,
+            (Command::Cancel { .. }, Outcome::Duplicate { .. }) => Rejected(Rejection::TooLate),
+            (_, Outcome::Duplicate { position, .. }) => Duplicate(position.index),
+            (_, Outcome::Cancelled) => Rejected(Rejection::WriteCancelled),
+            (_, Outcome::WriteIdConflict) => Rejected(Rejection::IdempotencyKeyReused),
+            (_, Outcome::Denied(_)) => Rejected(Rejection::PermissionDenied),
+            (_, Outcome::TxnFailed(_)) => Rejected(Rejection::TxnFailed),
+            (Command::Txn(txn), Outcome::Txn(result)) if is_rejected(txn, result) => {
+                Rejected(Rejection::PreconditionFailed)
+            }
+            (_, Outcome::Rejected { .. } | Outcome::Token(_)) => {
+                Rejected(Rejection::PreconditionFailed)
+            }
+            _ => Applied,
+        };
+        Self { outcome, ..self.clone() }
+    }
+}
+
+/// For a transaction that has changed no key: whether a condition has kept it from doing anything.
+fn is_rejected(txn: &Txn, result: &TxnResult) -> bool {
+    use TxnOp::{Branch, Compact, Grant, Revoke};
+    let has_effect = |op: &TxnOp| matches!(op, Grant { .. } | Revoke { .. } | Compact { .. });
+    let may_have_effect = |op: &TxnOp| match op {
+        TxnOp::Txn(nested) | Branch(nested) => nested.has_op(has_effect),
+        op => has_effect(op),
+    };
+    !result.succeeded && !txn.otherwise.iter().any(may_have_effect)
+}
+
+fn action(state: &StateView, command: &Command) -> Action {
+    match command {
+        Command::Put { .. } | Command::Delete { .. } => Action::Write,
+        Command::Txn(txn) => txn_action(txn),
+        Command::Idempotent { command, .. } => action(state, command),
+        Command::Cancel { .. } => Action::Cancel,
+        Command::Upgrade { format } => Action::Upgrade(*format),
+        Command::Token(change) => token_action(state, change),
+    }
+}
+
+fn txn_action(txn: &Txn) -> Action {
+    use TxnOp::{Add, Compact, Delete, Grant, Put, Revoke, Update};
+    if let TxnKind::Undo(index) = txn.kind {
+        Action::Undo(index)
+    } else if txn.has_op(|op| matches!(op, Put { .. } | Update { .. } | Add { .. } | Delete { .. }))
+    {
+        Action::Write
+    } else if txn.has_op(|op| matches!(op, Revoke { granted: Some(_), .. })) {
+        Action::Expiry
+    } else if txn.has_op(|op| matches!(op, Grant { .. } | Revoke { .. })) {
+        Action::Lease
+    } else if txn.has_op(|op| matches!(op, Compact { .. })) {
+        Action::Compaction
+    } else {
+        Action::Read
+    }
+}
+
+fn token_action(state: &StateView, change: &TokenChange) -> Action {
+    let name = |id| state.token(id).map(|token| token.name.clone());
+    match change {
+        TokenChange::Create(new) => Action::Token(TokenAction::Create, Some(new.name.clone())),
+        TokenChange::Renew { id, .. } => Action::Token(TokenAction::Renew, name(*id)),
+        TokenChange::Rotate { new, .. } => {
+            Action::Token(TokenAction::Rotate, Some(new.name.clone()))
+        }
+        TokenChange::Revoke { name } => Action::Token(TokenAction::Revoke, Some(name.clone())),
+        TokenChange::Expire { id, .. } => Action::Token(TokenAction::Expire, name(*id)),
+    }
+}

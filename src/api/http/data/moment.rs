@@ -1,0 +1,81 @@
+//! A point in the history, as a parameter: an index, a time, a date or an age.
+
+use bitacora_os::clock::{parse_rfc3339, rfc3339};
+use bitacora_types::{Index, parse_duration, whole_ms};
+
+use crate::api::common::error::ApiError;
+use crate::api::http::extract::Context;
+use crate::api::http::params;
+use crate::store::{Store, StoreError};
+
+/// How far the clock of a client may be ahead.
+const CLOCK_SKEW_MAX_MS: u64 = 5000;
+const DAY_MS: u64 = 86_400_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Moment {
+    Index(Index),
+    /// The first and the last millisecond since 1970 of a day in UTC, a second or a millisecond.
+    Time(u64, u64),
+}
+
+impl Moment {
+    /// Takes a parameter.
+    pub(super) fn take(context: &mut Context, name: &str) -> Result<Option<Self>, ApiError> {
+        let Some(text) = context.params.text(name)? else { return Ok(None) };
+        let moment = Self::parse(&text, context.app.store.wall_unix_ms());
+        moment.map(Some).ok_or_else(|| {
+            let expected = "an index, an age like 10m, a date like 2026-12-31, or a time like \
+                            2026-12-31T23:59:00Z";
+            params::bad_parameter(name, format!("must be {expected}, found {text:?}"))
+        })
+    }
+
+    /// Like [`Self::take`], but refuses a time in the future, which has no index yet.
+    pub(super) fn take_past(context: &mut Context, name: &str) -> Result<Option<Self>, ApiError> {
+        let now = context.app.store.wall_unix_ms();
+        match Self::take(context, name)? {
+            Some(Self::Time(first, _)) if first > now.saturating_add(CLOCK_SKEW_MAX_MS) => {
+                let (first, now) = (rfc3339(first), rfc3339(now));
+                Err(params::bad_parameter(
+                    name,
+                    format!("{first} is in the future: it is {now} now"),
+                ))
+            }
+            moment => Ok(moment),
+        }
+    }
+
+    fn parse(text: &str, now_unix_ms: u64) -> Option<Self> {
+        let lasting = |length_ms: u64| move |first: u64| Self::Time(first, first + (length_ms - 1));
+        let ago = |age| now_unix_ms.saturating_sub(whole_ms(age));
+        (text.parse().ok().map(|index| Self::Index(Index::new(index))))
+            .or_else(|| parse_duration(text).ok().map(ago).map(lasting(1)))
+            .or_else(|| parse_rfc3339(text).map(lasting(if text.contains('.') { 1 } else { 1000 })))
+            .or_else(|| parse_rfc3339(&format!("{text}T00:00:00Z")).map(lasting(DAY_MS)))
+    }
+
+    /// The first entry that is not before this moment.
+    pub(super) async fn first_index(self, context: &Context) -> Result<Index, StoreError> {
+        let Context { app, budget, deadline, .. } = context;
+        match self {
+            Self::Index(index) => Ok(index),
+            Self::Time(first, _) => {
+                let find = move |store: &Store| store.index_from(first);
+                app.store.run_cached_first(budget, *deadline, find).await
+            }
+        }
+    }
+
+    /// The first entry after this moment.
+    pub(super) async fn index_after(self, context: &Context) -> Result<Index, StoreError> {
+        let Context { app, budget, deadline, .. } = context;
+        match self {
+            Self::Index(index) => Ok(index.next()),
+            Self::Time(_, last) => {
+                let find = move |store: &Store| store.index_after(last);
+                app.store.run_cached_first(budget, *deadline, find).await
+            }
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Records as JSON. The log, watches and a key's history are views of them.
+
+use std::fmt::Write;
+
+use bitacora_admission::Budget;
+use bitacora_api::{self as api, Record};
+use bitacora_state::{Action, HistoryItem, RecordHeader, RecordOutcome};
+use bitacora_types::{KeyEntry, NodeName};
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt};
+
+use super::framing::Framing;
+use crate::api::common::feed::{self, Chunks};
+use crate::api::common::fields::{item, key_item, to_json};
+use crate::store::{KeyChange, Store, into_batches};
+
+pub(super) fn change_json(
+    KeyChange { key, before, after, .. }: &KeyChange<KeyEntry>,
+) -> api::KeyChange {
+    let item = |entry| item(key, entry);
+    api::KeyChange {
+        item: after.as_ref().map_or_else(|| key_item(key.as_bytes()), item),
+        op: if after.is_some() { "put" } else { "delete" }.to_owned(),
+        prev: before.as_ref().map(item),
+        ..api::KeyChange::default()
+    }
+}
+
+/// A record without its keys and changes.
+pub(super) fn header_json(header: &RecordHeader) -> String {
+    let (outcome, reason, duplicate_of) = match header.outcome {
+        RecordOutcome::Applied => ("applied", None, None),
+        RecordOutcome::Rejected(reason) => ("rejected", Some(reason.as_str().to_owned()), None),
+        RecordOutcome::Duplicate(index) => ("duplicate", None, Some(index.get())),
+    };
+    to_json(&Record {
+        index: header.position.index.get(),
+        term: header.position.term.get(),
+        time_ms: header.wall_unix_ms,
+        author: header.author.as_str().to_owned(),
+        outcome: outcome.to_owned(),
+        reason,
+        duplicate_of,
+        idempotency_key: header.write_id.as_ref().map(ToString::to_string),
+        ..action_json(&header.action)
+    })
+}
+
+fn action_json(action: &Action) -> Record {
+    let of_kind = |kind: &str| Record { kind: kind.to_owned(), ..Record::default() };
+    let names = |names: &[NodeName]| Some(names.iter().map(ToString::to_string).collect());
+    match action {
+        Action::Write => of_kind("write"),
+        Action::Undo(index) => Record { undoes: Some(index.get()), ..of_kind("undo") },
+        Action::Expiry => of_kind("expiry"),
+        Action::Lease => of_kind("lease"),
+        Action::Compaction => of_kind("compaction"),
+        Action::Read => of_kind("read"),
+        Action::Cancel => of_kind("cancel"),
+        Action::Upgrade(format) => Record { format: Some(format.get()), ..of_kind("upgrade") },
+        Action::Token(action, name) => Record {
+            action: Some(action.as_str().to_owned()),
+            name: name.as_ref().map(ToString::to_string),
+            ..of_kind("token")
+        },
+        Action::Leader(node) => {
+            Record { node: node.as_ref().map(ToString::to_string), ..of_kind("leader") }
+        }
+        Action::Membership { voters, learners } => {
+            Record { voters: names(voters), learners: names(learners), ..of_kind("membership") }
+        }
+    }
+}
+
+/// One line for each record. Values are loaded as the client reads, so a line may be of any length.
+/// `header` returns the JSON object to which the keys or the changes are added.
+pub(super) fn encode_lines(
+    (store, budget): (&Store, &Budget),
+    items: Vec<HistoryItem>,
+    framing: Framing,
+    header: fn(&RecordHeader) -> String,
+) -> Chunks {
+    let hold = feed::hold_items(budget, &items);
+    let lengths = items.chunk_by(|one, next| one.index() == next.index()).map(<[_]>::len);
+    let mut lines = Lines { lengths: lengths.rev().collect(), left: 0, framing, header };
+    let batches = store.load_batches(budget, into_batches(items));
+    hold(batches.map_ok(move |batch| lines.encode(&batch)).boxed())
+}
+
+struct Lines {
+    /// The number of items in each line that has not begun. The next one is last.
+    lengths: Vec<usize>,
+    /// How many items the current line lacks.
+    left: usize,
+    framing: Framing,
+    header: fn(&RecordHeader) -> String,
+}
+
+impl Lines {
+    fn encode(&mut self, items: &[HistoryItem<KeyEntry>]) -> Bytes {
+        let mut text = String::new();
+        for item in items {
+            self.write_item(&mut text, item);
+        }
+        text.into()
+    }
+
+    fn write_item(&mut self, text: &mut String, item: &HistoryItem<KeyEntry>) {
+        let (list, json) = match item {
+            HistoryItem::Change(change) => (",\"changes\":[", to_json(&change_json(change))),
+            HistoryItem::Unchanged(_, Some(key)) => {
+                (",\"keys\":[", to_json(&key_item(key.as_bytes())))
+            }
+            HistoryItem::Unchanged(_, None) => ("", String::new()),
+        };
+        let is_event = self.framing == Framing::ServerSentEvents;
+        if self.left > 0 {
+            text.push(',');
+        } else {
+            self.left = self.lengths.pop().unwrap_or(1);
+            if is_event {
+                // Writing to a String cannot fail.
+                let _ = write!(text, "id: {}\ndata: ", item.index());
+            }
+            let header = (self.header)(item.header());
+            text.extend([header.strip_suffix('}').unwrap_or_default(), list]);
+        }
+        text.push_str(&json);
+        self.left -= 1;
+        if self.left == 0 {
+            text.push_str(if list.is_empty() { "}" } else { "]}" });
+            text.push_str(if is_event { "\n\n" } else { "\n" });
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! `POST /v1/log/{index}/undo`: reverts one write.
+
+use axum::extract::Path;
+use axum::extract::rejection::PathRejection;
+use axum::response::{IntoResponse, Response};
+use bitacora_api::{self as api, UndoPlan};
+use bitacora_state::HistoryItem;
+use bitacora_types::{Index, Key, KeyEntry, Right};
+
+use super::records::change_json;
+use crate::api::common::error::ApiError;
+use crate::api::common::fields::{key_item, to_json, with_value};
+use crate::api::common::read;
+use crate::api::http::extract::{Context, WriteRequest};
+use crate::api::http::params::{self, Param, ParamKind};
+use crate::api::http::response;
+use crate::store::{Consistency, ErrorCode, KeyChange, StoreError, Undo, UndoError};
+
+/// Parameters of `POST /v1/log/{index}/undo`.
+pub(crate) const UNDO_PARAMS: &[Param] = &[
+    Param::new("dry_run", ParamKind::Flag(false), "Only returns the changes that it would make."),
+    params::ACKS,
+    params::TIMEOUT,
+    params::FORWARD,
+];
+
+/// `POST /v1/log/{index}/undo`.
+pub(crate) async fn undo(
+    index: Result<Path<u64>, PathRejection>,
+    mut write: WriteRequest,
+) -> Result<Response, ApiError> {
+    let not_an_index = |_| params::bad_parameter("path", "must have the index of a record");
+    let index = Index::new(*index.map_err(not_an_index)?);
+    if write.context.params.flag("dry_run", false)? {
+        write.skip_metrics();
+        return dry_run(&write.context, index).await;
+    }
+    let has_id = params::idempotency_key(&write.context.head.headers)?.is_some();
+    let (undo, refusal) = match plan(&write.context, index).await {
+        Ok(undo) => (undo, None),
+        // An earlier attempt may be the cause, or may still arrive. Only the log can tell.
+        Err(error) if has_id && error.code() == ErrorCode::UndoRefused => {
+            (Undo::refused(index), Some(error))
+        }
+        Err(error) => return Err(error),
+    };
+    match write.submit_with_len(undo.command(), undo.content_bytes()).await {
+        Err(error) if error.code() == ErrorCode::PreconditionFailed => Err(match refusal {
+            Some(refusal) => refusal,
+            None => explain_rejection(&write.context, index).await,
+        }),
+        written => Ok(written?.into_response()),
+    }
+}
+
+/// Another write has come between the plan and its entry.
+async fn explain_rejection(context: &Context, index: Index) -> ApiError {
+    let refusal = plan(context, index).await.err().filter(|it| it.code() == ErrorCode::UndoRefused);
+    refusal.unwrap_or_else(|| StoreError::Undo(index, UndoError::Rejected).into())
+}
+
+async fn plan(context: &Context, index: Index) -> Result<Undo, ApiError> {
+    let Context { app, access, budget, deadline, .. } = context;
+    read::barrier(app, access, Consistency::Linearizable, *deadline).await?;
+    let access = access.clone();
+    let right = move |item: &HistoryItem| {
+        let may_write = |key: &Key| access.check_keys(Right::Write, &key.into()).is_ok();
+        let is_writable = || item.key().is_none_or(may_write);
+        access.may_see(item).then(|| if is_writable() { Right::Write } else { Right::Read })
+    };
+    Ok(app
+        .store
+        .plan_undo(budget, *deadline, (index, app.config.limits.body_max_bytes), right)
+        .await?)
+}
+
+async fn dry_run(context: &Context, index: Index) -> Result<Response, ApiError> {
+    let Context { app, budget, deadline, .. } = context;
+    let undo = plan(context, index).await?;
+    let changes = app.store.load(budget, *deadline, undo.changes).await?;
+    let plan =
+        UndoPlan { undoes: index.get(), changes: changes.into_iter().map(inverse).collect() };
+    Ok(response::json_response(to_json(&plan)))
+}
+
+/// The new entry has no metadata yet.
+fn inverse(change: KeyChange<KeyEntry>) -> api::KeyChange {
+    let item =
+        with_value(key_item(change.key.as_bytes()), change.before.as_ref().map(KeyEntry::value));
+    let inverse = KeyChange { before: change.after, after: change.before, ..change };
+    api::KeyChange { item, ..change_json(&inverse) }
+}
