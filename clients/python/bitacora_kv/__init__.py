@@ -4,13 +4,14 @@ from ._async import AsyncClient, AsyncTransaction, connect_async
 from ._errors import Conflict, Error, LockLost, NotAllowed, NotApplied, Unknown
 from ._sessions import Lease, Lock
 from ._sync import Client, Transaction, connect
-from ._values import Ack, At, Item, Receipt, Value
+from ._values import Ack, At, Change, Item, Receipt, Record, Value
 
 __all__ = [
     "Ack",
     "AsyncClient",
     "AsyncTransaction",
     "At",
+    "Change",
     "Client",
     "Conflict",
     "Error",
@@ -21,6 +22,7 @@ __all__ = [
     "NotAllowed",
     "NotApplied",
     "Receipt",
+    "Record",
     "Transaction",
     "Unknown",
     "Value",

@@ -14,8 +14,8 @@ from . import _http
 from ._cluster import Cluster, Page, Reply, Request, Steps, value_or_default
 from ._errors import Conflict, Error
 from ._http import Options, Token
-from ._sessions import Blocks, Draft, Feed, Group, Lease, Lock, apply
-from ._values import At, Item, Receipt, Value
+from ._sessions import Blocks, Draft, Feed, Lease, Lock, Log, Watch, apply
+from ._values import At, Item, Receipt, Record, Value
 
 T = TypeVar("T")
 L = TypeVar("L", bound=Lease)
@@ -114,14 +114,26 @@ class AsyncClient:
 
         With `from_index`, return only the changes from this index on.
         """
-        async for _, items in self._follow(Feed(self._cluster, prefix, from_index)):
+        async for _, items in self._follow(Watch(self._cluster, prefix, from_index)):
             for changed in items:
                 yield changed
+
+    def log(self, prefix: str = "", *, from_index: int | None = None) -> AsyncIterator[Record]:
+        """Return whole records with changes of a prefix, and bookmarks, forever.
+
+        They begin at `from_index`, or else with the oldest record. A consumer stores the index of
+        each together with its effect, and continues after it.
+        """
+        return self._follow(Log(self._cluster, prefix, from_index))
+
+    async def undo(self, index: int) -> Receipt:
+        """Revert the write with this index. `Conflict` if one of its keys has changed since."""
+        return await self._run(self._cluster.undo(index))
 
     async def mirror(self, prefix: str = "") -> AsyncIterator[dict[str, Any]]:
         """Return all keys with a prefix and their values, now and after each write, forever."""
         keys: dict[str, Any] = {}
-        async for group in self._follow(Feed(self._cluster, prefix, restarts=True)):
+        async for group in self._follow(Watch(self._cluster, prefix, restarts=True)):
             apply(group, keys)
             yield keys.copy()
 
@@ -185,7 +197,7 @@ class AsyncClient:
             if cursor is None:
                 return
 
-    async def _follow(self, feed: Feed) -> AsyncIterator[Group]:
+    async def _follow(self, feed: Feed[T]) -> AsyncIterator[T]:
         while True:
             request = await self._run(feed.open())
             reply = Reply(why="the node closed the stream")

@@ -46,6 +46,7 @@ ERROR_TYPES = {
     "unauthenticated": NotAllowed,
     "permission_denied": NotAllowed,
     "precondition_failed": Conflict,
+    "undo_refused": Conflict,
 }
 """Subclasses of `NotApplied`, by error code."""
 PAGE_SIZE = 1000
@@ -297,6 +298,11 @@ class Cluster:
         create = {"if": [index_condition(key, 0)], "then": [put(key, 0)]}
         response = yield from self.commit([], [{"op": "txn", "txn": create}, add])
         return int(response["results"][1]["value"])
+
+    def undo(self, index: int) -> Steps[Receipt]:
+        """Revert one write."""
+        path = f"/v1/log/{operator.index(index)}/undo"
+        return receipt((yield from self.request("POST", path, is_write=True)))
 
     def cancel(self, write: str) -> Steps[bool]:
         """Make sure that a write does not happen later. Return whether it has changed nothing."""

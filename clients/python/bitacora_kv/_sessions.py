@@ -23,8 +23,9 @@ from ._cluster import (
     quote_key,
 )
 from ._errors import Conflict, Error, LockLost, NotApplied
-from ._values import Item, Json, Value, item, key_bytes, key_fields, put
+from ._values import Item, Json, Record, Value, item, key_bytes, key_fields, put, record
 
+E = TypeVar("E")
 LOGGER = logging.getLogger(__package__)
 FORGOTTEN = "compacted"
 """The error code if a node no longer keeps the changes that are needed."""
@@ -211,8 +212,8 @@ class Blocks(Generic[Block]):
         return last[1]
 
 
-class Feed:
-    """The keys with a prefix: their current state, then each change, from any node."""
+class Feed(Generic[E]):
+    """A stream about the keys with a prefix, which resumes on any node."""
 
     def __init__(
         self,
@@ -224,8 +225,9 @@ class Feed:
     ) -> None:
         self._cluster, self._prefix, self._restarts = cluster, prefix, restarts
         self._next = from_index
-        self._state: list[Item] = []
+        # The part of a line, and of the first state of a watch, that this stream has sent.
         self._buffer = b""
+        self._state: list[Item] = []
         self._url, self._delay = "", 0.0
         # Since the last line: how often a node had compacted changes, and when to warn.
         self._forgotten = 0
@@ -245,29 +247,30 @@ class Feed:
                 if error.code:  # A node has refused the request, so waiting does not help.
                     raise
                 LOGGER.warning("retrying a watch: %s", error)
-        query |= {"state": "true"} if self._next is None else {"from": self._next}
         self._url, self._state, self._buffer = self._cluster.url, [], b""
         return Request(
             "GET",
-            f"{self._url}/v1/watch?{urlencode(query)}",
+            self._url + self._target(query),
             {},
             None,
             WATCH_IDLE_TIMEOUT_SECS,
             0.0,
         )
 
-    def read(self, chunk: bytes) -> Iterator[Group]:
+    def read(self, chunk: bytes) -> Iterator[E]:
         """Parse a chunk of the stream."""
         *lines, self._buffer = (self._buffer + chunk).split(b"\n")
         for line in map(json.loads, lines):
-            self._state += map(item, line.get("state", []))
+            events = self._parse(line)
             if "index" in line:
-                is_first, self._next = self._next is None, line["index"] + 1
-                self._forgotten, self._warn_at = 0, None
-                if is_first:
-                    yield True, self._state
-                if "changes" in line:
-                    yield False, [item(change, line["index"]) for change in line["changes"]]
+                self._next, self._forgotten, self._warn_at = line["index"] + 1, 0, None
+            yield from events
+
+    def _target(self, query: Json) -> str:
+        raise NotImplementedError
+
+    def _parse(self, line: Json) -> list[E]:
+        raise NotImplementedError
 
     def ended(self, reply: Reply) -> None:
         """Prepare to resume on another node, unless none retains the next change."""
@@ -280,13 +283,40 @@ class Feed:
                 self._next = None
             elif self._forgotten >= len(self._cluster.urls):
                 raise NotApplied(
-                    f"the changes from index {self._next} on are no longer kept. Watch again "
-                    "without from_index: that starts with the current keys",
+                    f"the changes from index {self._next} on are no longer kept. A watch "
+                    "without from_index starts with the current keys",
                     FORGOTTEN,
                 )
+        elif problem.get("code") == "bad_parameter":
+            raise NotApplied(reply.reason(), "bad_parameter")
         elif now >= self._warn_at:
             LOGGER.warning("retrying a watch: %s: %s", self._url, reply.reason())
             self._warn_at = None
+
+
+class Watch(Feed[Group]):
+    """The current state of the keys, then each change."""
+
+    def _target(self, query: Json) -> str:
+        start = {"state": "true"} if self._next is None else {"from": self._next}
+        return f"/v1/watch?{urlencode(query | start)}"
+
+    def _parse(self, line: Json) -> list[Group]:
+        self._state += map(item, line.get("state", []))
+        groups = [(True, self._state)] if self._next is None and "index" in line else []
+        changes = [item(change, line["index"]) for change in line.get("changes", [])]
+        return [*groups, (False, changes)] if changes else groups
+
+
+class Log(Feed[Record]):
+    """Whole records, and bookmarks."""
+
+    def _target(self, query: Json) -> str:
+        start = {} if self._next is None else {"from": self._next}
+        return f"/v1/log?{urlencode(query | start)}&follow=true"
+
+    def _parse(self, line: Json) -> list[Record]:
+        return [record(line)] if "index" in line else []
 
 
 def apply(group: Group, keys: dict[str, Any]) -> None:

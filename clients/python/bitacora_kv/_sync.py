@@ -15,8 +15,8 @@ from . import _http
 from ._cluster import MISSING, Cluster, Page, Reply, Request, Steps, value_or_default
 from ._errors import Conflict, Error
 from ._http import Options, Token
-from ._sessions import Blocks, Draft, Feed, Group, Lease, Lock, apply
-from ._values import At, Item, Receipt, Value
+from ._sessions import Blocks, Draft, Feed, Lease, Lock, Log, Watch, apply
+from ._values import At, Item, Receipt, Record, Value
 
 T = TypeVar("T")
 L = TypeVar("L", bound=Lease)
@@ -155,13 +155,25 @@ class Client:
 
         With `from_index`, return only the changes from this index on.
         """
-        for _, items in self._follow(Feed(self._cluster, prefix, from_index)):
+        for _, items in self._follow(Watch(self._cluster, prefix, from_index)):
             yield from items
+
+    def log(self, prefix: str = "", *, from_index: int | None = None) -> Iterator[Record]:
+        """Return whole records with changes of a prefix, and bookmarks, forever.
+
+        They begin at `from_index`, or else with the oldest record. A consumer stores the index of
+        each together with its effect, and continues after it.
+        """
+        return self._follow(Log(self._cluster, prefix, from_index))
+
+    def undo(self, index: int) -> Receipt:
+        """Revert the write with this index. `Conflict` if one of its keys has changed since."""
+        return self._run(self._cluster.undo(index))
 
     def mirror(self, prefix: str = "") -> Iterator[dict[str, Any]]:
         """Return all keys with a prefix and their values, now and after each write, forever."""
         keys: dict[str, Any] = {}
-        for group in self._follow(Feed(self._cluster, prefix, restarts=True)):
+        for group in self._follow(Watch(self._cluster, prefix, restarts=True)):
             apply(group, keys)
             yield keys.copy()
 
@@ -229,7 +241,7 @@ class Client:
             if cursor is None:
                 return
 
-    def _follow(self, feed: Feed) -> Iterator[Group]:
+    def _follow(self, feed: Feed[T]) -> Iterator[T]:
         while True:
             request = self._run(feed.open())
             reply = Reply(why="the node closed the stream")

@@ -29,6 +29,28 @@ class Item:
 
 
 @dataclass(frozen=True)
+class Change:
+    """What a write did to a key."""
+
+    before: Item
+    after: Item
+
+
+@dataclass(frozen=True)
+class Record:
+    """What a committed entry did, or a bookmark: no record is missing up to its index."""
+
+    index: int
+    kind: str
+    """`write`, `undo`, `expiry` and others, or `bookmark`, which has none of the fields below."""
+    time: datetime | None = None
+    author: str = ""
+    outcome: str = ""
+    """`applied`, `rejected` or `duplicate`. Only an applied record has changes."""
+    changes: tuple[Change, ...] = ()
+
+
+@dataclass(frozen=True)
 class Ack:
     """One voter in a receipt."""
 
@@ -108,6 +130,22 @@ def item(document: Json, index: int = 0) -> Item:
         return Item(key, None, index, exists=False)
     value = _decode(_data(document, "value"), document.get("content_type", ""))
     return Item(key, value, document.get("modify_index", index))
+
+
+def record(document: Json) -> Record:
+    """Parse a line of the log."""
+    index = document["index"]
+    if "kind" not in document:
+        return Record(index, "bookmark")
+    changes = tuple(_change(change, index) for change in document.get("changes", []))
+    time = datetime.fromtimestamp(document["time_ms"] / 1000, timezone.utc)
+    return Record(index, document["kind"], time, document["author"], document["outcome"], changes)
+
+
+def _change(document: Json, index: int) -> Change:
+    after = item(document, index)
+    missing = Item(after.key, None, 0, exists=False)
+    return Change(item(document["prev"]) if "prev" in document else missing, after)
 
 
 def _fields(name: str, data: bytes) -> Json:

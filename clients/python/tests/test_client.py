@@ -259,6 +259,19 @@ def test_a_forked_process_gets_no_responses_of_its_parent(kv: Client) -> None:
     assert os.waitpid(child, 0)[1] == 0
 
 
+def test_the_log_yields_whole_records_and_a_write_can_be_undone(kv: Client) -> None:
+    first = kv.put("price", 10).index
+    wrong = kv.put("price", 9999).index
+    kv.undo(wrong)
+    with pytest.raises(Conflict, match="has changed"):
+        kv.undo(first)
+    records = (it for it in kv.log("price", from_index=wrong) if it.kind != "bookmark")
+    record, undo = next(records), next(records)
+    assert (record.index, record.author, record.outcome) == (wrong, "system:anonymous", "applied")
+    assert [(it.before.value, it.after.value) for it in record.changes] == [(10, 9999)]
+    assert (undo.kind, kv["price"]) == ("undo", 10)
+
+
 def test_the_asynchronous_client_does_the_same(kv: Client, cluster: Cluster) -> None:
     async def change(t: bitacora_kv.AsyncTransaction) -> str:
         t["a"] = await t.get("a") + 1

@@ -395,7 +395,7 @@ def test_a_watch_resumes_after_any_outage_and_fails_if_a_node_refuses_it(
     run: Run, caplog: pytest.LogCaptureFixture
 ) -> None:
     alive = response(200, items=[], index=1, next_cursor=None)
-    watch = _sessions.Feed(Cluster(URLS, 10), "app/")
+    watch = _sessions.Watch(Cluster(URLS, 10), "app/")
     run(watch.open(), lambda _: alive if run.now > 100 else UNREACHABLE)
     assert 8 <= len(caplog.messages) <= 12
     assert "a majority" in caplog.text
@@ -413,13 +413,13 @@ def test_a_watch_resumes_after_any_outage_and_fails_if_a_node_refuses_it(
 def test_forgotten_changes_fail_a_watch_and_restart_a_mirror(run: Run) -> None:
     alive = response(200, items=[], index=1, next_cursor=None)
     gone = response(410, code="compacted", detail="changes are kept from 100 on")
-    watch = _sessions.Feed(Cluster(URLS, 10), "app/")
+    watch = _sessions.Watch(Cluster(URLS, 10), "app/")
     assert list(watch.read(b'{"index":5,"staleness_ms":1}\n')) == [(True, [])]
     with pytest.raises(NotApplied, match="Watch again"):
         for _ in URLS:
             assert "from=6" in run(watch.open(), lambda _: alive).url
             watch.ended(gone)
-    mirror, keys = _sessions.Feed(Cluster(URLS, 10), "", restarts=True), {"old": "1"}
+    mirror, keys = _sessions.Watch(Cluster(URLS, 10), "", restarts=True), {"old": "1"}
     for text in (b'{"state":[{"key":"a","value":"1"}]}\n{"ind', b'ex":9}\n'):
         for group in mirror.read(text):
             _sessions.apply(group, keys)

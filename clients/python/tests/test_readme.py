@@ -25,6 +25,7 @@ PAGE = (Path(__file__).parents[1] / "README.md").read_text()
 RECIPES = (Path(__file__).parents[3] / "docs" / "guides" / "recipes.md").read_text()
 BLOCKS = re.findall(r"^```python\n(.*?)^```", PAGE + RECIPES, re.MULTILINE | re.DOTALL)
 QUEUE = "".join(block for block in BLOCKS if re.search("def (work|tolerate_failure)", block))
+CONSUMER = "".join(block for block in BLOCKS if re.search("def (consume|tolerate_failure)", block))
 
 
 class Over(Exception):
@@ -89,6 +90,39 @@ def test_a_client_that_has_lost_the_lock_overwrites_no_deploy(
     with pytest.raises(Conflict):
         page["deploy"](run)
     assert (deployed, kv["deploys"]) == ([1, 1, 2], 2)
+
+
+def test_a_consumer_that_is_killed_at_random_misses_and_repeats_nothing(
+    page: dict[str, Any], kv: Client, cluster: Cluster, tmp_path: Path
+) -> None:
+    def has_seen(count: int) -> bool:
+        return len(kv.get("seen", [])) >= count
+
+    program = tmp_path / "consumer.py"
+    program.write_text(
+        f"import bitacora_kv\nkv = bitacora_kv.connect()\n{CONSUMER}\n"
+        "def note(t, change):\n    t['seen'] = [*t.get('seen', []), change.after.value]\n"
+        "consume(note)\n"
+    )
+    consumers = [subprocess.Popen([sys.executable, str(program)]) for _ in range(2)]
+    try:
+        for first in range(0, 400, 40):
+            for number in range(first, first + 40, 2):
+                with kv.transaction() as t:
+                    t["orders/a"], t["orders/b"] = number, number + 1
+            eventually("some orders are seen", partial(has_seen, first + random.randrange(40)))
+            victim = consumers.pop(random.randrange(2))
+            victim.kill()
+            victim.wait()
+            consumers.append(subprocess.Popen([sys.executable, str(program)]))
+            if first == 200:
+                cluster.kill_leader()
+        eventually("all orders are seen", partial(has_seen, 400))
+        assert kv["seen"] == list(range(400))
+    finally:
+        for consumer in consumers:
+            consumer.kill()
+            consumer.wait()
 
 
 def test_each_job_gets_one_result_although_a_worker_dies(
