@@ -36,6 +36,7 @@ const page = `<!doctype html>
 <!--
 ${licence('preact', 'LICENSE')}
 ${licence('uplot', 'LICENSE')}
+${licence('diff', 'LICENSE')}
 -->
 `;
 const policy = [

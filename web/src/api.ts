@@ -47,7 +47,6 @@ export interface Problem {
     code?: string;
     detail: string;
     outcome?: 'not_applied' | 'unknown' | 'applied';
-    first_index?: number;
 }
 
 class ApiError extends Error {

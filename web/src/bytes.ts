@@ -45,6 +45,14 @@ export const percentEncode = (bytes: Bytes) =>
         return /[\w.~-]/.test(char) ? char : `%${byteToHex(byte).toUpperCase()}`;
     }).join('');
 
+/** The inverse of `percentEncode`. */
+export const percentDecode = (text: string): Bytes =>
+    Uint8Array.from(
+        (text.match(/%[0-9a-f]{2}|[^]/giu) ?? []).flatMap((part) =>
+            /^%../.test(part) ? parseInt(part.slice(1), 16) : [...fromText(part)],
+        ),
+    );
+
 /**
  * The beginning of a text, safe to show. Characters that are invisible or change the direction of
  * the text appear as escapes: with them, one key could look like another.

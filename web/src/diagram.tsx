@@ -5,7 +5,7 @@ import { faultName, activeFaults, type Frame, type Node } from './frames';
 import { KEYFRAME_MS, keyframes, type Animation, type Message } from './animation';
 import { fetchJson, usePolling, withTimeout } from './api';
 import { decodeKey, preview } from './bytes';
-import type { Entry } from './types';
+import type { LogRecord } from './types';
 import { nodeState } from './summary';
 import { ms, t } from './i18n';
 
@@ -57,10 +57,9 @@ function useKeys(index?: number) {
     const poll = async (signal: AbortSignal) => {
         if (index !== undefined) {
             // Fails until this node has applied the entry.
-            const path = `/v1/log?from=${index}&limit=1`;
-            const entry = await fetchJson<Entry>({ path }, withTimeout(signal));
-            const ops = entry.pairs ?? entry.then ?? [entry];
-            const keys = ops.filter((it) => it.key ?? it.key_base64);
+            const path = `/v1/log?since=${index}&until=${index}`;
+            const record = await fetchJson<LogRecord>({ path }, withTimeout(signal));
+            const keys = record.changes ?? record.keys ?? [];
             const text = keys[0] && preview(decodeKey(keys[0]), KEY_MAX_CHARS);
             setFound({ index, text: keys.length > 1 ? `${text}, …` : text });
         }

@@ -22,6 +22,13 @@ export const ms = (value: number) => `${count(value, value < 100 ? 2 : 0)}\u00a0
 export const formatTime = (unixMs: number) =>
     new Date(unixMs).toLocaleTimeString(language, { hourCycle: 'h23' });
 
+export const formatDateTime = (unixMs: number) =>
+    new Date(unixMs).toLocaleString(language, {
+        dateStyle: 'medium',
+        timeStyle: 'medium',
+        hourCycle: 'h23',
+    });
+
 export const formatList = (names: string[]) => new Intl.ListFormat(language).format(names);
 
 export function size(bytes: number) {

@@ -1,12 +1,13 @@
 // Keys: the folders and keys of a prefix, and beside them one key with its value and its history.
 
 import { useEffect, useRef, useState } from 'preact/hooks';
-import type { Change, Entry, History, Item, Page, Write } from './types';
+import type { Change, History, Item, Page, Write } from './types';
 import { fetchJson, lines, send, useAction, usePolling, withTimeout } from './api';
 import { preview, type Bytes, percentEncode, fromHex, fromText, decodeKey } from './bytes';
 import { fromBase64, toBase64, toHex, toText, decodeValue, sanitize } from './bytes';
 import { Choice, Field, Form, ErrorNotice } from './components';
-import { formatTime, count, size, t } from './i18n';
+import { formatDateTime, count, size, t } from './i18n';
+import { currentParams, toHash } from './location';
 
 const KEYS_SHOWN = 50;
 const PREVIEW_MAX_CHARS = 80;
@@ -37,7 +38,8 @@ function useWatched<T>(list: string, watch: string, more?: [string, (it: T) => v
         onSuccess();
         if (isStale) return;
         const path = `/v1/watch?${watch}&from=${(page.index ?? 0) + 1}&max_staleness=${STALE_MS}ms`;
-        for await (const { line } of lines<Entry>(path, signal)) if (line.changes) return;
+        for await (const { line } of lines<{ changes?: unknown }>(path, signal))
+            if (line.changes) return;
     };
     const problem = usePolling(poll, POLL_INTERVAL_MS, [list, more?.[0]]);
     const notices = (
@@ -62,7 +64,12 @@ interface Props {
 
 export function Keys({ show }: Props) {
     const [prefix, setPrefix] = useState<Bytes>(new Uint8Array());
-    const [open, setOpen] = useState<Bytes | 'new'>();
+    const [isNew, setNew] = useState(false);
+    const open = isNew ? 'new' : currentParams().key;
+    const setOpen = (key?: Bytes | 'new') => {
+        setNew(key === 'new');
+        if (key !== 'new') location.hash = toHash('#keys', { key });
+    };
     const close = () => setOpen(undefined);
     return (
         <div class={open ? 'panes has-detail' : 'panes'}>
@@ -458,9 +465,12 @@ function Key({ name, show }: Props & { name: Bytes }) {
                 {history?.changes.map((it) => (
                     <li key={it.index}>
                         <span class="hint">
-                            {t('index', 'índice')} {it.index}
+                            <a href={`#log?record=${it.index}`}>
+                                {t('index', 'índice')} {it.index}
+                            </a>{' '}
+                            · <bdi>{sanitize(it.author, 20)}</bdi>
                             <br />
-                            {formatTime(it.time_ms)}
+                            {formatDateTime(it.time_ms)}
                         </span>
                         {it.op === 'put' ? (
                             <bdi class="data">{preview(decodeValue(it), 60)}</bdi>

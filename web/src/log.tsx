@@ -1,330 +1,312 @@
-// The log as it grows: all of it, the entries of a prefix, the changes of one key, or an old part.
+// The logbook: who changed what and when, the newest first, and one record with its diff and Undo.
 
+import { diffLines } from 'diff';
 import { useState } from 'preact/hooks';
-import type { Entry, Page, Op } from './types';
-import { fetchJson, lines, toProblem, send, sleep, usePolling, withTimeout } from './api';
-import {
-    preview,
-    type Bytes,
-    percentEncode,
-    fromText,
-    decodeKey,
-    decodeValue,
-    sanitize,
-} from './bytes';
+import type { Change, LogRecord, Pair, Write } from './types';
+import { fetchJson, send, sleep, useAction, usePolling, withTimeout } from './api';
+import { preview, fromText, toText, decodeKey, decodeValue, sanitize } from './bytes';
 import { Field, ErrorNotice } from './components';
-import { formatTime, formatList, t } from './i18n';
+import { formatDateTime, formatList, t } from './i18n';
+import { currentParams, type Params, replaceHash, toHash, toQuery } from './location';
 
 const ROWS_SHOWN = 30;
-const OPS_SHOWN = 3;
-/** With a filter, the UI searches this many entries back. */
-const LOOKBACK_ENTRIES = 1000;
-/** With more than this in a second, the UI pauses and skips entries, to spare the node. */
-const [ENTRIES_MAX, BYTES_MAX, PAUSE_MS] = [40, 4 << 20, 3000];
+const KEYS_SHOWN = 3;
+/** The page of a record shows this many of its keys, and this many characters of each value. */
+const [DIFFS_SHOWN, DIFF_MAX_CHARS] = [50, 20_000];
+/** With a filter, a page may be empty. The UI reads this many before it shows what it has. */
+const PAGES_MAX = 20;
+const POLL_INTERVAL_MS = 1000;
 /** Requests wait until the user has stopped typing for this long. */
 const DEBOUNCE_MS = 300;
 
-/** What is kept of an entry. Its values may be large. */
-interface Row {
-    index: number;
-    time?: number;
-    term?: number;
-    kind?: string;
-    voters?: string[];
-    /** The entry is a request. If its condition was false, it had another effect, or none. */
-    condition?: 'unchanged' | 'other';
-    ops: { op: string; key?: Bytes; range?: string; value?: string }[];
+/** What is kept of a record. Its values may be large. */
+interface Row extends LogRecord {
+    /** How many of its keys are not kept. */
     more: number;
-    /** Entries before this one were skipped. */
-    isAfterGap: boolean;
 }
 
-function toRowOp([branch, op]: [string, Op]) {
-    const hasValue = (op.value ?? op.value_base64) !== undefined;
-    const { prefix, start, end } = op;
-    const range =
-        prefix === undefined ? (start ?? end) && `${start ?? ''} … ${end ?? ''}` : `${prefix}…`;
-    return {
-        op: branch + (op.op ?? (hasValue ? 'put' : 'delete')),
-        key: (op.key ?? op.key_base64) ? decodeKey(op) : undefined,
-        range: range && sanitize(range, 60),
-        value: hasValue ? preview(decodeValue(op), 60) : undefined,
-    };
+function toRow(record: LogRecord, keysMax: number): Row {
+    const { keys = [], changes = [] } = record;
+    const more = Math.max(keys.length + changes.length - keysMax, 0);
+    return { ...record, keys: keys.slice(0, keysMax), changes: changes.slice(0, keysMax), more };
 }
 
-function toRow(entry: Entry, isAfterGap: boolean): Row {
-    const { index, time_ms: time, term, voters } = entry;
-    const kind = [entry.kind, entry.action, entry.name].filter(Boolean).join(' ');
-    const single = kind === 'put' || kind === 'delete' ? [entry] : undefined;
-    const plain: Op[] = single ?? entry.pairs ?? entry.changes ?? [];
-    const hasIf = Boolean(entry.if?.length);
-    const inBranch = (branch: string, ops: Op[] = []) =>
-        ops.map((op): [string, Op] => [branch, op]);
-    const all = [
-        ...inBranch('', plain),
-        ...inBranch(hasIf ? 'then ' : '', entry.then),
-        ...inBranch('else ', entry.else),
-    ];
-    const conditions = entry.if ?? plain.filter((it) => 'if_match' in it || 'if_none_match' in it);
-    const comparesIndex = (it: Op) =>
-        typeof it.if_match === 'number' ||
-        (it.modify_index !== undefined && (it.op ?? '=') === '=');
-    const condition = conditions.every(comparesIndex) ? 'unchanged' : 'other';
-    const ops = all.slice(0, OPS_SHOWN).map(toRowOp);
-    return {
-        index,
-        time,
-        kind,
-        voters,
-        term,
-        condition: conditions.length ? condition : undefined,
-        ops,
-        more: all.length - ops.length,
-        isAfterGap,
-    };
-}
-
-/** The oldest index that the node still has, if the error says that a request began before it. */
-function oldest(error: unknown) {
-    const { first_index, status } = toProblem(error);
-    if (status !== 410) throw error;
-    return first_index;
-}
-
-/** The lines from an index on, or from the oldest one. */
-async function* from(path: string, index: number, signal: AbortSignal) {
-    try {
-        yield* lines<Entry>(`${path}&from=${index}`, signal);
-    } catch (error) {
-        yield* lines<Entry>(`${path}&from=${oldest(error)}`, signal);
+/** Reads backwards from an index, or from the end. `older` is where to continue. */
+async function readRows(query: string, from: number | undefined, signal: AbortSignal) {
+    const rows: Row[] = [];
+    let [older, applied]: (number | undefined)[] = [from, undefined];
+    for (let page = 0; page < PAGES_MAX && rows.length < ROWS_SHOWN; page++) {
+        const bounds = `limit=${ROWS_SHOWN - rows.length}${older === undefined ? '' : `&from=${older}`}`;
+        const path = `/v1/log?reverse=true&${bounds}&${query}`;
+        const response = await send({ path }, withTimeout(signal));
+        const lines = (await response.text()).split('\n').filter(Boolean);
+        rows.push(...lines.map((line) => toRow(JSON.parse(line), KEYS_SHOWN)));
+        applied ??= Number(response.headers.get('Bitacora-Index'));
+        const next = response.headers.get('Bitacora-Next-Index');
+        older = next === null ? undefined : Number(next);
+        if (older === undefined) break;
     }
+    return { rows, older, applied: applied ?? 0 };
 }
 
-interface Filter {
-    prefix: string;
-    index: string;
-    key?: Bytes;
+/** The newest page is polled for the records that were added since. */
+function useRows(filter: Params, from?: number) {
+    const [found, setFound] = useState<{ rows: Row[]; older?: number }>();
+    const poll = async (signal: AbortSignal, onSuccess: () => void) => {
+        await sleep(toQuery(filter) ? DEBOUNCE_MS : 0);
+        let shown = await readRows(toQuery(filter), from, signal);
+        for (;;) {
+            setFound(shown);
+            onSuccess();
+            await sleep(POLL_INTERVAL_MS);
+            if (signal.aborted) return;
+            if (from !== undefined || document.hidden) continue;
+            const since = fromText(String(shown.applied + 1));
+            const added = await readRows(toQuery({ ...filter, since }), undefined, signal);
+            // Another cluster may have been started at the same address.
+            if (added.applied < shown.applied) return;
+            const all = [...added.rows, ...shown.rows];
+            const [rows, older] = [all.slice(0, ROWS_SHOWN), all[ROWS_SHOWN]?.index ?? shown.older];
+            shown = added.older === undefined ? { ...added, rows, older } : added;
+        }
+    };
+    return { ...found, problem: usePolling(poll, POLL_INTERVAL_MS, []) };
 }
 
-export function Log() {
-    const [filter, setFilter] = useState<Filter>({ prefix: '', index: '' });
-    const { prefix, index, key } = filter;
-    const follow = (key?: Bytes) => setFilter({ prefix, index: '', key });
+interface Props {
+    show: (receipt: Write) => void;
+}
+
+const toIndex = (param: Params[string]) =>
+    param && /^\d{1,15}$/.test(toText(param) ?? '') ? Number(toText(param)) : undefined;
+const recordHash = (index: number) => `#log?record=${index}`;
+
+export function Log({ show }: Props) {
+    const { record, from, key, prefix, author, since, until } = currentParams();
+    const index = toIndex(record);
+    if (index !== undefined) return <RecordPage key={index} index={index} show={show} />;
+    const filter: Params = { key, prefix: key ? undefined : prefix, author, since, until };
+    const field = (name: string, label: string, placeholder?: string) => (
+        <Field
+            label={label}
+            placeholder={placeholder}
+            value={toText(filter[name] ?? new Uint8Array()) ?? ''}
+            set={(text) => replaceHash(toHash('#log', { ...filter, [name]: fromText(text) }))}
+        />
+    );
     return (
         <>
             <p class="hint">
                 {t(
-                    'Every write is an entry of the log, in the same order on all nodes. Choose a key to follow it.',
-                    'Cada escritura es una entrada del registro, en el mismo orden en todos los nodos. Elige una clave para seguirla.',
+                    'Who changed what, and what it was before. Choose an index to see its diff, or to undo it.',
+                    'Quién cambió qué, y qué había antes. Elige un índice para ver sus diferencias o deshacerlo.',
                 )}
             </p>
-            {key ? (
+            {key && (
                 <div class="heading">
                     <span>
-                        {t('Changes of', 'Cambios de')} <bdi class="data">{preview(key, 120)}</bdi>
+                        {t('Records of', 'Registros de')}{' '}
+                        <a class="data" href={toHash('#keys', { key })}>
+                            <bdi>{preview(key, 120)}</bdi>
+                        </a>
                     </span>
-                    <button onClick={() => follow(undefined)}>
-                        {t('Whole log', 'Todo el registro')}
-                    </button>
-                </div>
-            ) : (
-                <div class="row">
-                    <Field
-                        label={t('Key prefix', 'Claves que empiezan por')}
-                        value={prefix}
-                        set={(prefix) => setFilter({ prefix, index })}
-                    />
-                    <Field
-                        label={t('Jump to index', 'Ir al índice')}
-                        placeholder={t('the newest', 'el más reciente')}
-                        value={index}
-                        set={(text) =>
-                            setFilter({ prefix, index: text.replace(/\D/g, '').slice(0, 15) })
-                        }
-                    />
+                    <a href="#log">{t('Whole log', 'Todo el registro')}</a>
                 </div>
             )}
-            <Entries
-                key={`${percentEncode(fromText(prefix))} ${index} ${key && percentEncode(key)}`}
-                filter={filter}
-                follow={follow}
-                jump={(index) => setFilter({ prefix, index })}
-            />
+            <div class="row">
+                {!key && field('prefix', t('Key prefix', 'Claves que empiezan por'))}
+                {field('author', t('Author', 'Autor'))}
+                {field('since', t('Since', 'Desde'), '1h, 2026-12-31, 42')}
+                {field('until', t('Until', 'Hasta'), t('now', 'ahora'))}
+            </div>
+            <Records key={location.hash} filter={filter} from={toIndex(from)} />
         </>
     );
 }
 
-function useRows({ prefix, index, key }: Filter) {
-    const [rows, setRows] = useState<Row[]>();
-    // The next index to show, and whether the UI has skipped entries. Both outlive a poll.
-    const [cursor] = useState<{ next?: number; hasSkipped?: boolean }>({});
-    const keys = key
-        ? `key=${percentEncode(key)}`
-        : prefix && `prefix=${percentEncode(fromText(prefix))}`;
-    const readPage = async (signal: AbortSignal, onSuccess: () => void) => {
-        const path = `/v1/log?limit=${ROWS_SHOWN}${keys && `&${keys}`}`;
-        const read = (first: unknown) =>
-            send({ path: `${path}&from=${first}` }, withTimeout(signal));
-        const response = await read(Number(index)).catch((error) => read(oldest(error)));
-        const texts = (await response.text()).split('\n').filter(Boolean);
-        cursor.next = Number(response.headers.get('Bitacora-Next-Index'));
-        setRows(texts.map((text) => toRow(JSON.parse(text), false)));
-        onSuccess();
-        await new Promise((resolve) => signal.addEventListener('abort', resolve));
-    };
-    const followTail = async (signal: AbortSignal, onSuccess: () => void) => {
-        const head = `/v1/kv?limit=1&keys_only=true&consistency=stale`;
-        const last = (await fetchJson<Page>({ path: head }, withTimeout(signal))).index ?? 0;
-        // Another cluster may have been started at the same address.
-        if (last + 1 < (cursor.next ?? 0)) ((cursor.next = undefined), setRows([]));
-        const back = keys && cursor.next === undefined ? LOOKBACK_ENTRIES : ROWS_SHOWN;
-        const first = Math.max(last + 1 - back, cursor.next ?? 0);
-        cursor.hasSkipped ||= cursor.next !== undefined && first > cursor.next;
-        cursor.next = first;
-        setRows((rows) => rows ?? []);
-        onSuccess();
-        const path = key ? `/v1/watch?${keys}` : `/v1/log?follow=true${keys && `&${keys}`}`;
-        let second = { startedAt: 0, entries: 0, bytes: 0 };
-        for await (const { line, bytes } of from(path, first, signal)) {
-            cursor.next = line.index + 1;
-            if (!line.kind && !line.changes) continue;
-            const row = toRow(line, Boolean(cursor.hasSkipped));
-            cursor.hasSkipped = false;
-            setRows((rows = []) => [row, ...rows].slice(0, ROWS_SHOWN));
-            if (Date.now() - second.startedAt > 1000)
-                second = { startedAt: Date.now(), entries: 0, bytes: 0 };
-            second.entries += Number(line.index > last);
-            second.bytes += bytes;
-            if (second.entries > ENTRIES_MAX || second.bytes > BYTES_MAX) break;
-        }
-        const isBusy = second.entries > ENTRIES_MAX || second.bytes > BYTES_MAX;
-        setBusy(isBusy);
-        if (isBusy) await sleep(PAUSE_MS);
-    };
-    const [hasBeenBusy, setBusy] = useState(false);
-    const poll = async (signal: AbortSignal, onSuccess: () => void) => {
-        if (prefix || index) await sleep(DEBOUNCE_MS);
-        await (index ? readPage : followTail)(signal, onSuccess);
-    };
-    const problem = usePolling(poll, 1000, []);
-    return { rows, next: cursor.next ?? 0, problem, hasBeenBusy };
-}
-
-interface EntriesProps {
-    filter: Filter;
-    follow: (key: Bytes) => void;
-    jump: (index: string) => void;
-}
-
-function Entries({ filter, follow, jump }: EntriesProps) {
-    const { rows, next, problem, hasBeenBusy } = useRows(filter);
-    const hasMore = next > Number(filter.index);
+function Records({ filter, from }: { filter: Params; from?: number }) {
+    const { rows, older, problem } = useRows(filter, from);
     return (
         <>
             <ErrorNotice problem={problem} />
-            {hasBeenBusy && (
-                <p class="hint">
-                    {t(
-                        'While more entries come than a person can read, the page skips some. Jump to an index to see all.',
-                        'Mientras llegan más entradas de las que se pueden leer, la página omite algunas. Ve a un índice para verlas todas.',
-                    )}
-                </p>
-            )}
             {rows?.length === 0 && (
                 <p class="empty">
-                    {!filter.index &&
-                        t(
-                            'No recent entry. New ones appear here.',
-                            'No hay entradas recientes. Las nuevas aparecen aquí.',
-                        )}
-                    {filter.index &&
-                        (hasMore
-                            ? t(
-                                  `No such entry before index ${next}.`,
-                                  `No hay entradas así antes del índice ${next}.`,
-                              )
-                            : t(
-                                  'The log ends before this index.',
-                                  'El registro termina antes de este índice.',
-                              ))}
+                    {older === undefined
+                        ? t('There is no such record.', 'No hay registros así.')
+                        : t(`None after index ${older}.`, `Ninguno después del índice ${older}.`)}
                 </p>
             )}
-            <ol class="rows log" aria-label={t('Entries', 'Entradas')}>
+            <ol class="rows log" aria-label={t('Records', 'Registros')}>
                 {rows?.map((row) => (
-                    <li key={row.index} class={row.isAfterGap ? 'gap' : ''}>
-                        <strong>{row.index}</strong>
+                    <li key={row.index}>
+                        <strong>
+                            <a href={recordHash(row.index)}>{row.index}</a>
+                        </strong>
                         <div>
-                            <EntrySummary row={row} follow={follow} />
-                            {row.isAfterGap && (
-                                <div class="hint">
-                                    {t('… entries skipped', '… entradas omitidas')}
-                                </div>
-                            )}
+                            <Summary row={row} />
+                            {row.changes?.map((change) => (
+                                <ChangeLine change={change} />
+                            ))}
+                            <More row={row} />
                         </div>
-                        <span class="hint">{row.time !== undefined && formatTime(row.time)}</span>
                     </li>
                 ))}
             </ol>
-            {filter.index && (
-                <div class="row">
-                    {hasMore && (
-                        <button onClick={() => jump(String(next))}>
-                            {t('Next', 'Siguientes')}
-                        </button>
-                    )}
-                    <button onClick={() => jump('')}>
-                        {t('Follow the log', 'Seguir el registro')}
-                    </button>
+            <div class="row">
+                {from !== undefined && (
+                    <a href={toHash('#log', filter)}>{t('Newest', 'Más recientes')}</a>
+                )}
+                {older !== undefined && (
+                    <a href={toHash('#log', { ...filter, from: fromText(String(older)) })}>
+                        {t('Older', 'Más antiguos')}
+                    </a>
+                )}
+            </div>
+        </>
+    );
+}
+
+function describeAction({ kind, node, term, voters = [], undoes, action, name }: LogRecord) {
+    const names = formatList(voters);
+    const kinds: Record<string, string> = {
+        write: '',
+        undo: t(`undo of ${undoes}`, `deshace el ${undoes}`),
+        leader: t(`${node} leads in term ${term}`, `${node} lidera en el mandato ${term}`),
+        membership: t(`the voters are ${names}`, `los votantes son ${names}`),
+        upgrade: t('the nodes agree on a format', 'los nodos acuerdan un formato'),
+        expiry: t('a lease expires', 'caduca una concesión'),
+    };
+    return kinds[kind] ?? [kind, action, name].filter(Boolean).join(' ');
+}
+
+function describeOutcome({ outcome, reason, duplicate_of: first, kind, changes }: LogRecord) {
+    if (outcome === 'rejected') return t(`rejected: ${reason}`, `rechazada: ${reason}`);
+    if (outcome === 'duplicate') return t(`duplicate of ${first}`, `repite el ${first}`);
+    return kind === 'write' && !changes?.length ? t('no change', 'sin cambios') : '';
+}
+
+function KeyLink({ pair }: { pair: Pair }) {
+    const key = decodeKey(pair);
+    return (
+        <a href={toHash('#log', { key })}>
+            <bdi>{preview(key, 60)}</bdi>
+        </a>
+    );
+}
+
+/** All but the changes. */
+function Summary({ row }: { row: Row }) {
+    return (
+        <>
+            <div class="hint">
+                {formatDateTime(row.time_ms)} · <bdi>{row.author}</bdi>
+            </div>
+            <div>
+                <strong>{describeOutcome(row)}</strong> {describeAction(row)}
+            </div>
+            {row.keys?.map((pair) => (
+                <div class="data">
+                    <KeyLink pair={pair} />
                 </div>
+            ))}
+        </>
+    );
+}
+
+const More = ({ row: { more } }: { row: Row }) =>
+    more > 0 ? <div class="hint">{t(`and ${more} more`, `y ${more} más`)}</div> : null;
+
+function ChangeLine({ change }: { change: Change }) {
+    const value = (pair: Pair) => <bdi>{preview(decodeValue(pair), 60)}</bdi>;
+    return (
+        <div class="data">
+            <span class="hint">{change.op}</span> <KeyLink pair={change} />
+            {change.op === 'put' && <> = {value(change)}</>}
+            {change.prev && (
+                <span class="hint">
+                    {' '}
+                    ({t('was', 'antes')} {value(change.prev)})
+                </span>
+            )}
+        </div>
+    );
+}
+
+function Diff({ change }: { change: Change }) {
+    const [before, after] = [change.prev, change].map((it) => it?.value ?? it?.value_base64 ?? '');
+    const text = (value = '') => sanitize(value, DIFF_MAX_CHARS).replace(/([^\n])$/, '$1\n');
+    const parts = diffLines(text(before), text(after), { timeout: 200 }) ?? [];
+    const marked = (mark: string, lines: string) => lines.replace(/.*\n/g, `${mark} $&`);
+    const isTruncated = Math.max(before!.length, after!.length) > DIFF_MAX_CHARS;
+    return (
+        <>
+            <ChangeLine change={change} />
+            <pre class="value diff" translate={false} tabIndex={0}>
+                {parts.map(({ added, removed, value }) => {
+                    if (added) return <ins>{marked('+', value)}</ins>;
+                    return removed ? <del>{marked('-', value)}</del> : marked(' ', value);
+                })}
+            </pre>
+            {(isTruncated || !parts.length) && (
+                <p class="hint">
+                    {t('The whole diff:', 'Todas las diferencias:')}{' '}
+                    <code>bitacora log --diff</code>
+                </p>
             )}
         </>
     );
 }
 
-function EntrySummary({ row, follow }: { row: Row; follow: (key: Bytes) => void }) {
-    const voters = formatList(row.voters ?? []);
-    const kinds: Record<string, string> = {
-        leader: t(
-            `a new leader starts term ${row.term}`,
-            `un nuevo líder empieza el mandato ${row.term}`,
-        ),
-        membership: t(`the voters are ${voters}`, `los votantes son ${voters}`),
-        upgrade: t('the nodes agree on a format', 'los nodos acuerdan un formato'),
+function RecordPage({ index, show }: Props & { index: number }) {
+    // Null if the node does not show it.
+    const [row, setRow] = useState<Row | null>();
+    const [undoneAt, setUndoneAt] = useState<number>();
+    const action = useAction();
+    const poll = async (signal: AbortSignal, onSuccess: () => void) => {
+        const path = `/v1/log?since=${index}&until=${index}`;
+        const line = await (await send({ path }, withTimeout(signal))).text();
+        setRow(line ? toRow(JSON.parse(line), DIFFS_SHOWN) : null);
+        onSuccess();
+        if (line) await new Promise((resolve) => signal.addEventListener('abort', resolve));
     };
-    const description = kinds[row.kind ?? ''] ?? (row.ops.length ? undefined : row.kind);
+    const problem = usePolling(poll, POLL_INTERVAL_MS, []);
+    const undo = async () => {
+        const receipt = await fetchJson<Write>({ method: 'POST', path: `/v1/log/${index}/undo` });
+        setUndoneAt(receipt.index);
+        show(receipt);
+    };
     return (
         <>
-            {description && <div>{description}</div>}
-            {row.condition === 'unchanged' && (
-                <div>
+            <div class="heading">
+                <h3>{t(`Record ${index}`, `Registro ${index}`)}</h3>
+                <a href="#log">{t('Whole log', 'Todo el registro')}</a>
+            </div>
+            <ErrorNotice problem={problem} />
+            {row === null && (
+                <p class="empty">
                     {t(
-                        'unless another client was faster:',
-                        'salvo que otro cliente fuera más rápido:',
+                        'This node has no such record yet, or the token may not see it.',
+                        'Este nodo aún no tiene ese registro, o el token no puede verlo.',
                     )}
-                </div>
+                </p>
             )}
-            {row.condition === 'other' && (
-                <div>{t('only if its condition held:', 'solo si se cumplía su condición:')}</div>
-            )}
-            {row.ops.map(({ op, key, range, value }) => (
-                <div class="data">
-                    <span class="hint">{op}</span>{' '}
-                    {key && (
-                        <button class="plain" onClick={() => follow(key)}>
-                            <bdi>{preview(key, 60)}</bdi>
-                        </button>
-                    )}
-                    {range && <bdi>{range}</bdi>}
-                    {value !== undefined && (
-                        <>
-                            {' = '}
-                            <bdi>{value}</bdi>
-                        </>
-                    )}
-                </div>
+            {row && <Summary row={row} />}
+            {row?.changes?.map((change) => (
+                <Diff change={change} />
             ))}
-            {row.more > 0 && (
-                <div class="hint">{t(`and ${row.more} more`, `y ${row.more} más`)}</div>
+            {row && <More row={row} />}
+            {Boolean(row?.changes?.length) && undoneAt === undefined && (
+                <div class="row">
+                    <button onClick={() => action.run(undo)}>{t('Undo', 'Deshacer')}</button>
+                </div>
+            )}
+            <ErrorNotice problem={action.problem} isWrite />
+            {undoneAt !== undefined && (
+                <p class="notice good" role="status">
+                    <a href={recordHash(undoneAt)}>
+                        {t(`Undone at index ${undoneAt}.`, `Deshecho en el índice ${undoneAt}.`)}
+                    </a>
+                </p>
             )}
         </>
     );

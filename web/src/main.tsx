@@ -6,6 +6,7 @@ import { isAuthError, type Problem, setToken, token } from './api';
 import { Faults } from './faults';
 import { type Frame, useFrames } from './frames';
 import { Keys } from './keys';
+import { currentSection } from './location';
 import { Log } from './log';
 import { Operate } from './operate';
 import { Command, Form, ErrorNotice } from './components';
@@ -132,7 +133,7 @@ function App() {
     }, [language, now?.servedBy]);
     const enter = (text: string) => (setToken(text), draw());
     const names = sections();
-    const open = (location.hash in names ? location.hash : '#try') as keyof typeof names;
+    const open = (currentSection() in names ? currentSection() : '#try') as keyof typeof names;
     const hasDiagram = open === '#try' || open === '#break';
     const [past, setPast] = useState<Frame>();
     const timeline = { frames, past: hasDiagram ? past : undefined, setPast };
@@ -140,7 +141,7 @@ function App() {
     const content = {
         '#try': <Try show={show} />,
         '#keys': <Keys show={show} />,
-        '#log': <Log />,
+        '#log': <Log show={show} />,
         '#break': now ? <Faults frame={now} /> : <NoCluster problem={problem} />,
         '#operate': now ? <Operate frame={now} /> : <NoCluster problem={problem} />,
     };

@@ -96,7 +96,7 @@ export function Timeline({ frames, past, setPast }: TimelineProps) {
                     <span class="dot" /> {t('entries per second', 'entradas por segundo')}:{' '}
                     {shown.entriesPerSecond === undefined ? '–' : count(shown.entriesPerSecond)}{' '}
                     <span class="dot stopped" />{' '}
-                    {t('this node could not write', 'este nodo no podía escribir')}
+                    {t('times without writes at this node', 'momentos sin escrituras en este nodo')}
                 </span>
                 <button onClick={() => setPast(past ? undefined : shown)}>
                     {past ? t('Back to now', 'Volver al presente') : t('Pause', 'Pausar')}

@@ -96,6 +96,7 @@ export interface Change extends Item {
     op: 'put' | 'delete';
     index: number;
     time_ms: number;
+    author: string;
     prev?: Item;
 }
 
@@ -104,30 +105,23 @@ export interface History {
     next_before: number | null;
 }
 
-export interface Op extends Pair {
-    op?: string;
-    prefix?: string;
-    start?: string;
-    end?: string;
-    modify_index?: number;
-    if_match?: unknown;
-    if_none_match?: unknown;
-}
-
-/** A line of the log, or of a watch. */
-export interface Entry extends Op {
+/** A line of the log. */
+export interface LogRecord {
     index: number;
-    time_ms?: number;
-    term?: number;
-    kind?: string;
+    term: number;
+    time_ms: number;
+    author: string;
+    kind: string;
+    outcome: 'applied' | 'rejected' | 'duplicate';
+    reason?: string;
+    duplicate_of?: number;
+    undoes?: number;
+    node?: string;
     voters?: string[];
     action?: string;
     name?: string;
-    pairs?: Op[];
-    if?: Op[];
-    then?: Op[];
-    else?: Op[];
-    changes?: Op[];
+    keys?: Pair[];
+    changes?: Change[];
 }
 
 export interface Finding {

@@ -144,7 +144,8 @@ test('Keys, Log and Operate get the whole window, and Keys has folders', async (
     await expect(page.locator('.total')).toHaveText('5 keys');
     const shown = { Keys: 'History', Log: 'app/greeting = hello', Operate: 'Healthy:' };
     for (const [name, expected] of Object.entries(shown)) {
-        await open(page, name);
+        // The link of the current section would close its key.
+        if (name !== 'Keys') await open(page, name);
         await expect(section(page)).toContainText(expected);
         const { width } = (await section(page).boundingBox())!;
         expect(width).toBeGreaterThan(page.viewportSize()!.width - 50);

@@ -112,45 +112,59 @@ test('keys are browsed, edited, deleted and restored', async ({ page, cluster })
     await expect(value).toHaveText('short');
 });
 
-test('the log is followed, filtered and read at an index', async ({ page, cluster }) => {
+test('the log is followed and filtered, and a record is undone', async ({ page, cluster }) => {
     await cluster.start(3);
     const [leader, follower] = await cluster.byRole();
     await page.goto(`${follower.url}/#log`);
-    const rows = page.getByRole('list', { name: 'Entries' }).getByRole('listitem');
+    const rows = page.getByRole('list', { name: 'Records' }).getByRole('listitem');
     const { index } = await leader.put('colour', 'red');
     await expect(rows.first()).toContainText('put colour = red');
     await leader.kill();
-    await expect(rows.first()).toContainText('a new leader starts');
+    await expect(rows.first()).toContainText('leads in term');
     await follower.put('size', 'large');
     await expect(rows.first()).toContainText('put size = large');
     const wipe = {
         if: [{ key: 'size', value: 'small' }],
-        then: [{ op: 'delete', prefix: 'old/' }],
+        then: [{ op: 'delete', key: 'size' }],
     };
     await fetch(`${follower.url}/v1/txn`, { method: 'POST', body: JSON.stringify(wipe) });
-    await expect(rows.first()).toContainText(/only if its condition held:\s*then delete old\/…/);
+    await expect(rows.first()).toContainText(
+        /system:anonymous\s*rejected: precondition_failed\s*size/,
+    );
     await expect(headline(page)).toHaveText('2 of 3 nodes are up; writes work');
     await checkPage(page);
 
     await page.getByLabel('Key prefix').fill('col');
     await follower.put('colours', '3');
     await expect(rows).toHaveText([/colours = 3/, /colour = red/]);
-    await button(page, 'colour').click();
-    await follower.put('colour', 'blue');
-    await expect(rows).toHaveText([/colour = blue/, /colour = red/]);
-    await button(page, 'Whole log').click();
-    await page.getByLabel('Key prefix').fill('');
-    await page.getByLabel('Jump to index').fill(String(index));
-    await expect(rows.first()).toContainText('colour = red');
-    await button(page, 'Follow the log').click();
-    await expect(rows.first()).toContainText('colour = blue');
+    const link = (name: string) => page.getByRole('link', { name, exact: true });
+    await link('colour').click();
+    const { index: blue } = await follower.put('colour', 'blue');
+    await expect(rows).toHaveText([/colour = blue \(was red\)/, /colour = red/]);
+    await page.getByLabel('Until').fill(String(index));
+    await page.reload();
+    await expect(rows).toHaveText([/colour = red/]);
+
+    await link(String(index)).click();
+    await button(page, 'Undo').click();
+    await expect(section(page)).toContainText('has changed "colour" since');
+    await page.goto(`${follower.url}/#log?record=${blue}`);
+    await expect(page.locator('.diff')).toHaveText('- red + blue');
+    await checkPage(page, 'record');
+    await button(page, 'Undo').click();
+    await expect(section(page)).toContainText('Undone at index');
+    await page.goto(`${follower.url}/#keys?key=colour`);
+    await expect(page.getByRole('region', { name: 'Value' })).toHaveText('red');
+    await open(page, 'Log');
 
     const put = async (body: string) =>
         (await fetch(`${follower.url}/v1/kv/n`, { method: 'PUT', body })).text();
     await Promise.all(Array.from({ length: 499 }, (_, n) => put(`${n}`)));
     await put('499');
-    await expect(section(page)).toContainText('the page skips some');
     await expect(rows.first()).toContainText('n = 499');
+    await link('Older').click();
+    await expect(link('Newest')).toBeVisible();
+    await expect(rows).toHaveCount(30);
 });
 
 test('hostile keys and values are shown as text, and change no layout', async ({
