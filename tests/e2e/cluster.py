@@ -161,6 +161,11 @@ class Node(Process):
         """Like `fetch`, for a path of this node."""
         return fetch(self.url + path, *arguments, **options)
 
+    def metric(self, name: str) -> float:
+        """The value of a metric without labels."""
+        lines = self.request("/metrics")[1].decode().splitlines()
+        return next(float(line.split()[1]) for line in lines if line.startswith(f"{name} "))
+
     def heartbeat(self) -> Any:
         return heartbeat(self.url)
 

@@ -101,6 +101,21 @@ def test_a_client_without_a_certificate_reads_nothing(local):
     assert refused.returncode and not refused.stdout
 
 
+def test_a_deleted_configmap_is_found_after_a_compaction_and_put_back(local):
+    use_bitacora(local)
+    local.sh("kubectl create configmap prices --from-literal coffee=3")
+    local.sh("kubectl delete configmap prices")
+    local.sh(local.etcdctl(f"compact {local.store_status(0)['header']['revision']}"))
+    token = local.sh("bitacora secret admin-token store.secret").strip()
+    variables = f"BITACORA_URL={local.endpoints()[0]} BITACORA_CA_FILE=ca.crt BITACORA_TOKEN={token}"
+    bitacora = f"on control env {variables} bitacora"
+    log = local.sh(f"{bitacora} log --key /registry/configmaps/default/prices -o json")
+    deletion = json.loads(log.splitlines()[-1])
+    assert deletion["changes"][0]["op"] == "delete" and deletion["author"].startswith("cert:")
+    local.sh(f"{bitacora} undo {deletion['index']}")
+    assert local.get("configmap prices")["data"] == {"coffee": "3"}
+
+
 def test_no_event_is_missed_while_the_datastore_fails(local):
     def kill_leader():
         statuses = [local.store_status(number) for number in range(3)]

@@ -302,7 +302,7 @@ class Scenario:
         self.finish(load)
         # Until the others no longer have the entries that the lost node needs. It then gets a
         # snapshot.
-        while json.loads(leader.request("/v1/log?limit=1")[1])["index"] <= known + 1:
+        while leader.metric("bitacora_raft_first_log_index") <= known + 1:
             self.finish(self.bench("--op", "put", seconds=2))
         lost.start()
         eventually("it caught up", lambda: converged(self.nodes), timeout_s=60)
