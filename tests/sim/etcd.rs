@@ -101,6 +101,12 @@ pub fn compact_request(revision: u64) -> Request<Bytes> {
     Request::post("/v3/kv/compaction").body(body.into()).unwrap()
 }
 
+/// A linearizable read of one key at `revision`.
+pub fn past_read_request(revision: u64) -> Request<Bytes> {
+    let body = json!({"key": "AQ==", "revision": revision}).to_string();
+    Request::post("/v3/kv/range").body(body.into()).unwrap()
+}
+
 /// Watches all keys over gRPC, and requests a progress notification.
 pub fn watch_request(from: u64) -> Request<Bytes> {
     let create = WatchCreateRequest {

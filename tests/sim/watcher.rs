@@ -96,18 +96,21 @@ impl Watcher {
         self.lines.clear();
     }
 
-    /// Compacts the history up to the older copy. Afterwards no node may serve it.
+    /// Compacts up to the older copy. Afterwards no node may serve it through etcd's API.
     async fn compact(&mut self, node: usize) {
-        let Some((index, _)) = self.old_mirror.take() else { return };
+        // In etcd's API, revision 0 means the newest.
+        let Some((index @ 1.., _)) = self.old_mirror.take() else { return };
         let Some(response) = self.send_once(node, etcd::compact_request(index + 1)).await else {
             return;
         };
         let applied = response.headers.get("bitacora-index").filter(|_| response.status == 200);
         let Some(applied) = applied.map(|index| index.to_str().unwrap()) else { return };
-        self.clients.net.count("compactions");
         let node = self.random.random_range(0..self.clients.plan.nodes());
-        let target = format!("/v1/kv?limit=1&at={index}&min_index={applied}");
-        if self.get(node, &target).await.is_some_and(|response| response.status == 200) {
+        let Some(read) = self.send_once(node, etcd::past_read_request(index)).await else { return };
+        if String::from_utf8_lossy(&read.body).contains("has been compacted") {
+            self.clients.net.count("compactions");
+        }
+        if read.status == 200 {
             self.report_violation(&format!(
                 "node {node} still serves {index}, compacted at {applied}"
             ));
