@@ -107,7 +107,9 @@ def test_a_deleted_configmap_is_found_after_a_compaction_and_put_back(local):
     local.sh("kubectl delete configmap prices")
     local.sh(local.etcdctl(f"compact {local.store_status(0)['header']['revision']}"))
     token = local.sh("bitacora secret admin-token store.secret").strip()
-    variables = f"BITACORA_URL={local.endpoints()[0]} BITACORA_CA_FILE=ca.crt BITACORA_TOKEN={token}"
+    variables = (
+        f"BITACORA_URL={local.endpoints()[0]} BITACORA_CA_FILE=ca.crt BITACORA_TOKEN={token}"
+    )
     bitacora = f"on control env {variables} bitacora"
     log = local.sh(f"{bitacora} log --key /registry/configmaps/default/prices -o json")
     deletion = json.loads(log.splitlines()[-1])
