@@ -415,7 +415,7 @@ def test_forgotten_changes_fail_a_watch_and_restart_a_mirror(run: Run) -> None:
     gone = response(410, code="compacted", detail="changes are kept from 100 on")
     watch = _sessions.Watch(Cluster(URLS, 10), "app/")
     assert list(watch.read(b'{"index":5,"staleness_ms":1}\n')) == [(True, [])]
-    with pytest.raises(NotApplied, match="Watch again"):
+    with pytest.raises(NotApplied, match="from index 6 on are no longer kept"):
         for _ in URLS:
             assert "from=6" in run(watch.open(), lambda _: alive).url
             watch.ended(gone)
