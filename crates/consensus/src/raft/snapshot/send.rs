@@ -5,8 +5,9 @@
 //!   the next chunk already, and on a thin link it takes long.
 //! - If the follower never responds, the attempt ends at once, so that nothing is kept for a
 //!   follower that is down.
-//! - Without progress, the pauses between two messages grow. After [`STALL_TIMEOUT`] without
-//!   progress the attempt ends, and openraft starts the next one with the newest snapshot.
+//! - Without progress, the pauses between two messages grow, unless the follower is installing: it
+//!   gets no entries until the sender learns of the end. After [`STALL_TIMEOUT`] without progress
+//!   the attempt ends, and openraft starts the next one with the newest snapshot.
 //! - While a snapshot is being sent, the log keeps the entries after it (`disk_space`).
 
 use std::time::Duration;
@@ -47,8 +48,7 @@ impl PeerClient {
         // `length` is that of the last chunk with bytes, which a probe may acknowledge.
         let (mut offset, mut length, mut is_probe) = (0, 0, true);
         let (mut has_responded, mut restarts, mut pause) = (false, 0, POLL_INTERVAL);
-        let mut pacing = SnapshotPacing::default();
-        let mut progressed = clock.monotonic();
+        let (mut pacing, mut progressed) = (SnapshotPacing::default(), clock.monotonic());
         let read = |offset| {
             let file = file.clone();
             let read = move || file.read_stream(offset, CHUNK_BYTES);
@@ -107,7 +107,8 @@ impl PeerClient {
                 let last = shared.followers.appended.last_index();
                 pacing::pause(pacing.delay_after_chunk(last, now.saturating_sub(sent))).await;
             } else {
-                tokio::time::sleep(pause).await;
+                let is_installing = matches!(response, Ok((_, ChunkResponse::Decoding(_))));
+                tokio::time::sleep(if is_installing { POLL_INTERVAL } else { pause }).await;
                 pause = pause.saturating_mul(2).min(BACKOFF_MAX);
             }
         }
@@ -310,11 +311,27 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn the_end_of_an_installation_is_noticed_at_once_unless_it_stalls() {
+        for (duration, is_installed) in [(STALL_TIMEOUT / 6, true), (STALL_TIMEOUT * 2, false)] {
+            let end = Instant::now() + duration;
+            let (sent, elapsed) =
+                send(move |chunk| match chunk.offset + chunk.bytes.len() as u64 {
+                    next if next < chunk.total || Instant::now() >= end => {
+                        Ok(ChunkResponse::Next(next))
+                    }
+                    _ => Ok(ChunkResponse::Decoding(7)),
+                })
+                .await;
+            assert_eq!(sent.is_ok(), is_installed, "{sent:?}");
+            assert!(elapsed <= duration.min(STALL_TIMEOUT) + POLL_INTERVAL * 2, "{elapsed:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn stalled_sender_backs_off_and_gives_up() {
         type Behaviour = fn(&SnapshotChunk) -> Result<ChunkResponse, PeerError>;
-        let stuck: [Behaviour; 4] = [
+        let stuck: [Behaviour; 3] = [
             |_| Ok(ChunkResponse::Next(0)),
-            |_| Ok(ChunkResponse::Decoding(7)),
             // The follower is gone after the first chunk.
             |chunk| match chunk.offset {
                 0 => Ok(ChunkResponse::Next(CHUNK_BYTES)),
