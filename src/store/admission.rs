@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bitacora_admission::{WORK_UNITS_MAX, WorkPermit};
-use bitacora_state::command::{Command, Principal};
+use bitacora_state::command::{Command, Principal, StateGrowth};
 use bitacora_state::{BYTES_PER_COST_UNIT, Owner, StateView};
 use bitacora_tasks::OnError;
 use tokio::time::{Instant, timeout_at};
@@ -86,6 +86,12 @@ impl Store {
             }
             cost = current;
         };
+        // The first unit is for the key. The reserve has room for small writes.
+        if cost > 1 && command.growth() != StateGrowth::None {
+            let paced = self.inner.consensus.disks.pace_write((cost - 1) * BYTES_PER_COST_UNIT);
+            let paced = Box::pin(timeout_at(deadline, paced)).await;
+            paced.map_err(|_| StoreError::Overloaded { what: "its disk is almost full" })?;
+        }
         // The results of the writes before it may have taken the tenant's memory.
         if may_return_values(command) {
             drop(budget.acquire(1)?);

@@ -411,6 +411,66 @@ fn a_blocked_follower_purges_its_log_to_make_room_for_a_checkpoint() {
 }
 
 #[test]
+#[ignore = "needs root, loop devices and mkfs.ext4"]
+fn a_burst_of_large_writes_leaves_room_for_deletes() {
+    let dir = disk::image_dir();
+    let disk = LoopDisk::create(dir.path(), "small");
+    let flags = disk::flags();
+    let mut cluster = Cluster::unstarted(1, &flags.each_ref().map(String::as_str));
+    cluster.nodes[0].set_data_dir(&disk.data_dir());
+    cluster.nodes[0].start();
+    cluster.wait_until_ready();
+    let (node, mut value) = (&cluster.nodes[0], vec![0; 1 << 20]);
+    rand::fill(&mut value[..]);
+    let write = |request: http::Request| {
+        eventually("a write", LONG_TIMEOUT, || (node.send(&request).status == 200).then_some(()));
+    };
+    (0..40).for_each(|key| write(put(format!("/v1/kv/k{key}"), value.clone())));
+    disk.fill(node.metric("bitacora_disk_reserve_bytes", "") as u64 + 8 * MIB);
+    std::thread::scope(|scope| {
+        for key in 0..200 {
+            let copy =
+                format!(r#"{{"then":[{{"op":"update","key":"k{}","lease":"0"}}]}}"#, key % 40);
+            scope.spawn(|| node.try_send(&post("/v1/txn", copy)));
+        }
+    });
+    write(post("/v1/txn", r#"{"then":[{"op":"delete","prefix":"k"}]}"#));
+    (0..20).for_each(|key| write(put(format!("/v1/kv/k{key}"), value.clone())));
+}
+
+#[test]
+#[ignore = "needs root, loop devices and mkfs.ext4"]
+fn a_follower_purges_its_log_to_make_room_for_a_snapshot() {
+    let dir = disk::image_dir();
+    let disk = LoopDisk::create(dir.path(), "small");
+    let flags =
+        ["--segment-size-bytes=1MiB", "--disk-reserve-bytes=8MiB", "--memory-max-bytes=256MiB"];
+    let mut cluster = Cluster::unstarted(
+        3,
+        &[&flags[..], &["--snapshot-log-bytes=4MiB", "--log-keep-bytes", "0"]].concat(),
+    );
+    cluster.nodes[2].set_data_dir(&disk.data_dir());
+    cluster.nodes[2].set_flag("--log-keep-bytes", "1GiB");
+    cluster.nodes.iter_mut().for_each(Node::start);
+    cluster.wait_until_ready();
+    let mut value = vec![0; 1 << 20];
+    let write = |node: &Node, key: u32, value: &[u8]| {
+        let request = put(format!("/v1/kv/k{key}"), value.to_vec());
+        eventually("a write", LONG_TIMEOUT, || (node.send(&request).status == 200).then_some(()));
+    };
+    // Only the tables are compressed.
+    (0..60).for_each(|key| write(&cluster.nodes[0], key, &value));
+    cluster.wait_all_caught_up();
+    cluster.nodes[2].stop();
+    rand::fill(&mut value[..]);
+    (60..130).for_each(|key| write(&cluster.nodes[0], key, &value));
+    cluster.nodes[2].start();
+    eventually("it catches up", LONG_TIMEOUT, || {
+        (cluster.nodes[2].try_send(&get("/v1/kv/k129")).ok()?.body == value).then_some(())
+    });
+}
+
+#[test]
 #[ignore = "needs root, loop devices, mkfs.ext4 and strace"]
 fn a_disk_failure_is_logged_exits_with_75_and_loses_no_acknowledged_write() {
     let mut fixture = Fixture::start(&[]);

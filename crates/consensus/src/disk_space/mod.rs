@@ -71,6 +71,14 @@ impl DiskSpaceMonitor {
         self.space.write_capacity()
     }
 
+    /// Slows large writes down near the reserve, which a burst would take between two checks of the
+    /// disk. Check [`Self::write_capacity`] afterwards. Cancel-safe.
+    pub async fn pace_write(&self, bytes: u64) {
+        while !self.space.try_admit(bytes) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// The space on a member's disk. `None`: not reported to this leader yet.
     pub(super) fn member_space(&self, node: RaftId) -> Option<DiskSpace> {
         let is_me = node == self.raft.context().me.node;
@@ -164,11 +172,13 @@ impl DiskSpaceMonitor {
         polled.unwrap_or_else(|_| (self.local_space(), self.local_space()))
     }
 
-    /// Whether writes are refused, or soon will be unless the log is purged.
+    /// Whether writes or a snapshot are refused, or soon will be unless the log is purged.
     fn needs_space(&self, space: DiskSpace) -> bool {
         let usable = space.free.saturating_add(self.raft.wal().preallocated_bytes());
         let margin = self.space.segment_size_bytes.saturating_mul(PURGE_MARGIN_SEGMENTS);
-        space.level != SpaceLevel::Enough || usable < space.reserve.saturating_add(margin)
+        space.level != SpaceLevel::Enough
+            || usable < space.reserve.saturating_add(margin)
+            || matches!(self.raft.blocked_apply(), Some(BlockedApply::Snapshot { .. }))
     }
 
     /// Creates a snapshot of what was applied since the last one, so that its entries can be

@@ -7,6 +7,7 @@
 //! # Invariants
 //! - Writes are refused while less than the reserve is free. They are accepted again when one
 //!   log file more than the reserve is free, so that the node does not switch back and forth.
+//! - Between two checks, a leader admits only large writes that cannot reach the reserve, and one more.
 //! - Internal entries (votes, a new leader's first entry, memberships, writes
 //!   that were accepted before) are never refused: the reserve is for them.
 //! - Deletes may use the upper half of the reserve: with them a client frees space.
@@ -30,6 +31,8 @@ use crate::followers::{DiskSpace, SpaceLevel};
 const RESERVE_SEGMENTS: u64 = 2;
 /// Log files that must be free beyond the reserve before the log may keep many spare files.
 const SEGMENTS_FOR_SPARES: u64 = 16;
+/// A write takes space in the log and in a table, and a check may miss those that are in flight.
+const SPACE_PER_WRITTEN_BYTE: u64 = 4;
 
 /// What a leader accepts, and which voters are low on space.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,6 +57,8 @@ pub(super) struct SpaceTracker {
     write_capacity: Mutex<WriteCapacity>,
     /// Bytes needed for the entries that were refused last; 0: entries were accepted since.
     pub(super) refused_bytes: AtomicU64,
+    /// Bytes of writes that may be admitted until the next check.
+    admissible_bytes: AtomicU64,
 }
 
 impl SpaceTracker {
@@ -79,6 +84,7 @@ impl SpaceTracker {
                 low_space_voters: Arc::default(),
             }),
             refused_bytes: AtomicU64::new(0),
+            admissible_bytes: AtomicU64::new(u64::MAX),
         }
     }
 
@@ -98,8 +104,21 @@ impl SpaceTracker {
 
     /// Returns the previous value.
     pub(super) fn replace_write_capacity(&self, capacity: WriteCapacity) -> WriteCapacity {
-        let mut known = lock(&self.write_capacity);
-        std::mem::replace(&mut *known, capacity)
+        let DiskSpace { free, reserve, .. } = self.current();
+        let admissible_bytes = match capacity.level {
+            SpaceLevel::Enough => free.saturating_sub(reserve) / SPACE_PER_WRITTEN_BYTE + 1,
+            // They need not wait, because they are refused.
+            SpaceLevel::Deletes | SpaceLevel::Reserve => u64::MAX,
+        };
+        let before = std::mem::replace(&mut *lock(&self.write_capacity), capacity);
+        self.admissible_bytes.store(admissible_bytes, Ordering::SeqCst);
+        before
+    }
+
+    /// False if the write must wait for the next check.
+    pub(super) fn try_admit(&self, bytes: u64) -> bool {
+        let take = |left: u64| (left > 0).then(|| left.saturating_sub(bytes));
+        self.admissible_bytes.fetch_update(Ordering::SeqCst, Ordering::SeqCst, take).is_ok()
     }
 
     /// Checks the disk, and returns the previous and the new result. If the disk does not report
