@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Leadership;
 use crate::control::{ControlRequest, ControlResponse, send_control_request};
-use crate::followers::{MemberStatus, SpaceLevel, VOTER_LAG_MAX_ENTRIES};
+use crate::followers::{MemberStatus, SpaceLevel};
 use crate::status::{Role, Status};
 use crate::transcript::Event;
 
@@ -63,7 +63,7 @@ pub enum TransferError {
 /// The voters that can lead next, the best one first. They respond and are nearly up to date.
 /// `tolerance`: how much longer than another one a voter may be silent.
 fn rank_successors(mut voters: Vec<MemberStatus>, tolerance: Duration) -> Vec<RaftId> {
-    voters.retain(|it| it.is_alive() && !it.is_blocked && it.lag_entries <= VOTER_LAG_MAX_ENTRIES);
+    voters.retain(|it| it.is_alive() && it.is_caught_up());
     // Compared with the newest response, not with the clock: if this node was suspended, all
     // responses seem to be late.
     let freshest = voters.iter().filter_map(|it| it.since_last_contact).min();
@@ -276,6 +276,7 @@ mod tests {
             "this node was suspended"
         );
         let silent = MemberStatus { liveness: Liveness::Suspect, ..caught_up };
-        assert_eq!(rank_successors(&[&silent, &voter(6, 10, 10_001)]), [0; 0]);
+        let stuck = MemberStatus { lag: Duration::from_mins(1), ..voter(7, 10, 5) };
+        assert_eq!(rank_successors(&[&silent, &voter(6, 10, 10_001), &stuck]), [0; 0]);
     }
 }
