@@ -152,7 +152,7 @@ impl EntryOwners {
             out.push(Violation::new(Rule::Duplicate, [number], message));
         }
         let outcome = writes.operations.get(number).map(|operation| &operation.outcome);
-        if outcome == Some(&Outcome::NotApplied) {
+        if matches!(outcome, Some(Outcome::NotApplied | Outcome::PreconditionFailed { .. })) {
             let message = format!(
                 "the change was reported as not applied, but is in the log at index {index}"
             );
@@ -202,7 +202,7 @@ fn is_same_change(one: &Change, other: &Change) -> bool {
 }
 
 /// Deletes have no value that identifies them. Those without an acknowledgement must belong to
-/// operations with an unknown outcome or a failed precondition.
+/// operations with an unknown outcome.
 fn check_unmatched_deletes(
     writes: &WriteMap<'_>,
     unmatched: &HashMap<&Change, Vec<u64>>,
@@ -213,9 +213,7 @@ fn check_unmatched_deletes(
     }
     let mut possible: HashMap<Vec<_>, Vec<usize>> = HashMap::new();
     for (number, operation) in writes.operations.iter().enumerate() {
-        let may_be_logged =
-            matches!(operation.outcome, Outcome::Unknown | Outcome::PreconditionFailed { .. });
-        if let Some(change) = operation.change().filter(|_| may_be_logged) {
+        if let Some(change) = operation.change().filter(|_| operation.outcome == Outcome::Unknown) {
             possible.entry(change.effects().collect()).or_default().push(number);
         }
     }

@@ -25,12 +25,8 @@ impl<'a> State<'a> {
         self.0.get(key).map(|stored| stored.modified)
     }
 
-    /// Applies a change. Returns whether it changed anything.
-    fn apply(&mut self, index: u64, change: &'a Change) -> bool {
+    fn apply(&mut self, index: u64, change: &'a Change) {
         for (key, value) in change.effects() {
-            if !change.condition().holds(self.modified(key)) {
-                return false;
-            }
             let before = self.0.remove(key);
             if let Some(value) = value {
                 let created = before.map_or(index, |before| before.created);
@@ -38,7 +34,6 @@ impl<'a> State<'a> {
                 self.0.insert(key, KeyState { value, modified: index, created, version });
             }
         }
-        true
     }
 }
 
@@ -68,7 +63,10 @@ pub(super) fn check(
         let Some(change) = entry.change.as_ref().or_else(|| operation?.change()) else { continue };
         let key = change.effects().next().map_or("", |(key, _)| key);
         let before = state.modified(key);
-        let changed = (entry.change.is_some() || before.is_none()) && state.apply(*index, change);
+        let changed = entry.change.is_some() || before.is_none();
+        if changed {
+            state.apply(*index, change);
+        }
         if let Some((number, operation)) = number.zip(operation)
             && let Some(message) = outcome_mismatch(operation, changed, before)
         {
@@ -109,29 +107,17 @@ fn checkpoints(history: &History) -> Vec<(u64, Checkpoint<'_>)> {
 fn outcome_mismatch(operation: &Operation, changed: bool, before: Option<u64>) -> Option<String> {
     match &operation.outcome {
         Outcome::Changed { .. } if !changed => {
-            Some("the change was acknowledged, but its condition did not hold".to_owned())
+            Some("the delete was acknowledged, but its record has no change".to_owned())
         }
         Outcome::Changed { existed: Some(existed), .. } if *existed != before.is_some() => {
             let was = if *existed { "existed" } else { "did not exist" };
             Some(format!("the response says that the key {was}, but the log says otherwise"))
         }
-        Outcome::PreconditionFailed { .. } if changed => {
-            Some("the response says that the precondition failed, but it held".to_owned())
-        }
-        Outcome::PreconditionFailed { actual } if *actual != before => Some(format!(
-            "the response says that the key's last change was {}, but the log says {}",
-            describe_index(*actual),
-            describe_index(before)
-        )),
         _ if changed && !operation.change()?.condition().holds(before) => {
             Some("the change was applied, but its condition did not hold".to_owned())
         }
         _ => None,
     }
-}
-
-fn describe_index(index: Option<u64>) -> String {
-    index.map_or_else(|| "none (no such key)".to_owned(), |index| format!("at {index}"))
 }
 
 fn compare(

@@ -344,7 +344,7 @@ fn the_replay_decides_what_the_operations_leave_open() {
 }
 
 #[test]
-fn the_replay_decides_preconditions_as_the_nodes_do() {
+fn a_change_is_in_the_log_only_if_its_precondition_held() {
     let swap = put_if("b", Condition::ModifiedAt(0));
     let history = |outcome: Outcome, between: Option<Action>| {
         let steps = [(put("a"), acked(0)), (put("u"), Outcome::Unknown), (swap.clone(), outcome)];
@@ -352,9 +352,8 @@ fn the_replay_decides_preconditions_as_the_nodes_do() {
     };
     let failed = Outcome::PreconditionFailed { actual: Some(1) };
     assert_holds(&history(acked(2), None));
-    assert_holds(&history(failed.clone(), Some(put("u"))));
     assert_violates(&history(acked(2), Some(put("u"))), Rule::Replay);
-    assert_violates(&history(failed, None), Rule::Replay);
+    assert_violates(&history(failed, Some(put("u"))), Rule::NotApplied);
 }
 
 #[test]

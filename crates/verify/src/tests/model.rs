@@ -114,8 +114,9 @@ impl ModelStore {
         let index = self.entries.len() as u64;
         let first = change.effects().next().unwrap().0.to_owned();
         let before = self.current_value(&first).map(|found| found.modify_index);
-        self.entries.push(Entry { index, term: self.term, change: Some(change.clone()) });
-        if !change.condition().holds(before) {
+        let holds = change.condition().holds(before);
+        self.entries.push(Entry { index, term: self.term, change: holds.then(|| change.clone()) });
+        if !holds {
             return Outcome::PreconditionFailed { actual: before };
         }
         for (key, value) in change.effects() {
