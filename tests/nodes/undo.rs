@@ -56,7 +56,8 @@ fn a_prefix_is_put_back_as_it_was_with_its_bytes_types_and_expiry() {
     node.shell("bitacora put app/new 1 && bitacora put app/many/7 x && bitacora put apple 1", 0);
     let undo = format!("bitacora export app/ --at {time} | bitacora import - --prune -o json");
     let (_, planned) = node.shell(&format!("{undo} --dry-run"), 0);
-    assert!(planned.contains("would delete app/new"), "{planned}");
+    assert!(planned.contains("would delete app/new (was 1)\n"), "{planned}");
+    assert!(planned.contains("would write app/session = open (was open)\n"), "{planned}");
     let summary: Json = serde_json::from_str(&node.shell(&undo, 0).0).unwrap();
     // `app/session` has had another lease since the first undo.
     assert_eq!((&summary["written"], &summary["deleted"]), (&json!(2), &json!(1)), "{summary}");

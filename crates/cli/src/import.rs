@@ -101,12 +101,13 @@ pub async fn import(args: ImportArgs) -> Result<Exit, CliError> {
         is_same_cluster: false,
         values,
         leases: BTreeMap::new(),
+        old_values: args.dry_run.then(BTreeMap::new),
         summary: Summary::default(),
     };
     let changes = importer.plan(&header, records, args.prune).await?;
     if args.dry_run {
         for change in &changes {
-            output::print_stderr(&format!("would {}", describe(change)));
+            output::print_stderr(&format!("would {}", importer.describe_with_values(change)?));
         }
         importer.count_applied(&changes);
     } else if let Err(error) = importer.apply(&changes).await {
@@ -132,6 +133,13 @@ pub async fn import(args: ImportArgs) -> Result<Exit, CliError> {
 fn describe((key, record): &Change) -> String {
     let verb = if record.is_some() { "write" } else { "delete" };
     format!("{verb} {}", escape_and_truncate(&key.to_string_lossy(), 200))
+}
+
+fn preview(value: &Value) -> String {
+    match str::from_utf8(value.as_bytes()) {
+        Ok(text) => escape_and_truncate(text, 60),
+        Err(_) => format!("({} bytes, not text)", value.as_bytes().len()),
+    }
 }
 
 fn read_export(
@@ -208,6 +216,8 @@ struct Importer {
     is_same_cluster: bool,
     /// The lease here for each one of the export.
     leases: BTreeMap<LeaseId, String>,
+    /// In a dry run: how the current value of each key that would change begins.
+    old_values: Option<BTreeMap<Key, String>>,
     summary: Summary,
 }
 
@@ -221,7 +231,8 @@ impl Importer {
         prune: bool,
     ) -> Result<Vec<Change>, CliError> {
         let first = Request::new(Method::GET, "/v1/kv").query("prefix", Some(&header.prefix));
-        let mut pages = Pages::new(&self.client, first.timeout(self.timeout));
+        let client = self.client.clone();
+        let mut pages = Pages::new(&client, first.timeout(self.timeout));
         let (mut progress, mut deletions) = (Progress::keys("comparing", None), Vec::new());
         while let Some(page) = pages.next().await? {
             self.is_same_cluster = page.cluster_id == header.cluster_id;
@@ -229,7 +240,10 @@ impl Importer {
             for line in KeyLine::from_page(page) {
                 let (key, value, lease) = decode(line).map_err(CliError::Other)?;
                 let Some(record) = records.get_mut(&key) else {
-                    deletions.extend(prune.then_some((key, None)));
+                    if prune {
+                        self.remember_old_value(&key, &value);
+                        deletions.push((key, None));
+                    }
                     continue;
                 };
                 record.has_lease =
@@ -238,6 +252,8 @@ impl Importer {
                 if record.has_lease && self.values.get(record.value)? == value {
                     records.remove(&key);
                     self.summary.unchanged += 1;
+                } else {
+                    self.remember_old_value(&key, &value);
                 }
             }
         }
@@ -246,6 +262,23 @@ impl Importer {
         let needs_grant = |it: &Record| it.lease.is_some() && !it.has_lease;
         changes.sort_by_key(|(_, record)| record.as_ref().map(|it| (!it.fits, needs_grant(it))));
         Ok(changes)
+    }
+
+    fn remember_old_value(&mut self, key: &Key, value: &Value) {
+        if let Some(old_values) = &mut self.old_values {
+            old_values.insert(key.clone(), preview(value));
+        }
+    }
+
+    fn describe_with_values(
+        &mut self,
+        change @ (key, record): &Change,
+    ) -> Result<String, CliError> {
+        let new = record.as_ref().map(|it| self.values.get(it.value)).transpose()?;
+        let new = new.map(|value| format!(" = {}", preview(&value))).unwrap_or_default();
+        let old = self.old_values.as_ref().and_then(|old_values| old_values.get(key));
+        let old = old.map_or_else(|| "new".to_owned(), |old| format!("was {old}"));
+        Ok(format!("{}{new} ({old})", describe(change)))
     }
 
     /// Applies the changes in transactions. Splits one that is refused, to find the keys that fail,

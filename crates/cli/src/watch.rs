@@ -90,7 +90,10 @@ pub async fn history(args: HistoryArgs) -> Result<Exit, CliError> {
     let request = Request::new(Method::GET, path.replacen("/v1/kv/", "/v1/history/", 1))
         .query("limit", Some(args.limit))
         .timeout(args.client.timeout);
-    args.client.send_and_print(&request, format_history).await?;
+    let history = args.client.send_and_print(&request, format_history).await?;
+    if history.is_some_and(|history| history.next_before.is_some()) {
+        output::print_stderr("there are older changes: raise --limit, or use `bitacora log --key`");
+    }
     Ok(Exit::Ok)
 }
 
