@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use bitacora_api::Outcome;
+use bitacora_api::{LogEvent, Outcome};
 use bitacora_client::{Client, Error};
 use serde_json::json;
 
@@ -95,5 +95,33 @@ fn an_error_reports_whether_the_write_may_have_been_applied() {
         let error = kv.put("a", "1").await.unwrap_err();
         assert_eq!(error.outcome(), Outcome::NotApplied, "{error}");
         assert!(error.to_string().contains("is a node running there?"), "{error}");
+    });
+}
+
+#[test]
+fn the_log_yields_whole_records_and_a_write_is_undone_once() {
+    let cluster = Cluster::start(1, &[]);
+    run(async {
+        let kv = Client::new([cluster.nodes[0].url()], WAIT_TIMEOUT).unwrap();
+        let both =
+            json!({"then": [{"key": "app/a", "value": "1"}, {"key": "app/b", "value": "2"}]});
+        let wrong = kv.txn(&both).await.unwrap().index;
+        kv.put("other", "").await.unwrap();
+        let undone = kv.undo(wrong).await.unwrap().index;
+        let (mut log, mut seen) = (kv.log("app/", wrong), Vec::new());
+        loop {
+            match log.next().await.unwrap() {
+                LogEvent::Record(it) => seen.push((it.index, it.undoes, it.changes.len())),
+                LogEvent::Bookmark(bookmark) if bookmark.index >= undone => break,
+                LogEvent::Bookmark(_) => {}
+            }
+        }
+        assert_eq!(seen, [(wrong, None, 2), (undone, Some(wrong), 2)]);
+        assert_eq!(kv.get("app/a").await.unwrap(), None);
+        let again = kv.undo(wrong).await.unwrap_err();
+        assert!(
+            matches!(&again, Error::Refused { problem, .. } if problem.code == "undo_refused"),
+            "{again}"
+        );
     });
 }

@@ -1,6 +1,6 @@
 //! The counter workload: each increment has an idempotency key, and is retried at random nodes
 //! until its outcome is known or it is cancelled. At the end, each increment that was not cancelled
-//! must have been applied exactly once.
+//! must have been applied exactly once. Some increments are undone, with the same retries.
 
 use std::time::Duration;
 
@@ -68,7 +68,28 @@ impl CounterClient {
         if status == 200 && receipt["value"] == self.applied + 1 {
             self.applied += 1;
         } else {
-            self.report_violation(status, &receipt);
+            return self.report_violation(status, &receipt);
+        }
+        if self.random.random_range(0..4) == 0 {
+            self.undo(&receipt["index"]).await;
+        }
+    }
+
+    /// The next addition shows whether the response was true.
+    async fn undo(&mut self, index: &Value) {
+        let undo = Request::post(format!("/v1/log/{index}/undo?timeout=900ms"))
+            .header("idempotency-key", format!("undo-{}", self.id))
+            .body(Bytes::new())
+            .unwrap();
+        match self.clients.send_with_retry(&mut self.random, &undo).await {
+            (200, _) => {
+                self.applied -= 1;
+                self.clients.net.count("writes_undone");
+            }
+            // The record was pruned, now or at an earlier attempt.
+            (410, _) => {}
+            (409, body) if body["detail"].to_string().contains("an earlier attempt") => {}
+            (status, body) => self.report_violation(status, &body),
         }
     }
 

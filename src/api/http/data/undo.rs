@@ -39,7 +39,9 @@ pub(crate) async fn undo(
     let (undo, refusal) = match plan(&write.context, index).await {
         Ok(undo) => (undo, None),
         // An earlier attempt may be the cause, or may still arrive. Only the log can tell.
-        Err(error) if has_id && error.code() == ErrorCode::UndoRefused => {
+        Err(error)
+            if has_id && matches!(error.code(), ErrorCode::UndoRefused | ErrorCode::Compacted) =>
+        {
             (Undo::refused(index), Some(error))
         }
         Err(error) => return Err(error),
