@@ -12,8 +12,8 @@ use bitacora_state::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, Txn, TxnKind, TxnOp,
 };
 use bitacora_state::command::{
-    Command, DecodeError, Expiry, Format, NewToken, Precondition, Principal, Proposal, TokenChange,
-    TokenExpiry, UnsupportedFormat, decode_proposal, encode_proposal,
+    Command, Cutoff, DecodeError, Expiry, Format, NewToken, Precondition, Principal, Proposal,
+    TokenChange, TokenExpiry, UnsupportedFormat, decode_proposal, encode_proposal,
 };
 use bitacora_state::{Action, EntryContent, HistoryItem, State, snapshot};
 use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Rights, Term, TokenId, Value};
@@ -186,7 +186,11 @@ fn golden_compaction() -> Vec<(&'static str, Proposal)> {
         TxnOp::Update { key: key("clave"), value: None, lease: Some(None) },
         TxnOp::Compact { before: Index::new(5) },
     ];
-    vec![("proposal-compact.bin", proposal(Command::Txn(then.into())))]
+    let cutoff = Cutoff { index: Index::new(4), unix_ms: 1_766_000_000_000 };
+    vec![
+        ("proposal-compact.bin", proposal(Command::Txn(then.into()))),
+        ("proposal-discard.bin", proposal(Command::Discard(cutoff))),
+    ]
 }
 
 /// The changes are not in the order of their keys.
@@ -278,8 +282,8 @@ fn history_items_match_the_golden_file() {
 
 #[test]
 fn the_state_hash_does_not_change() {
-    assert_eq!(State::new().current().hash().to_string(), "60fa6fc7c2e93f25d3c74eadcac1af71");
-    assert_eq!(golden_state().current().hash().to_string(), "342d0fb707dd1dab4eb70094f9214abe");
+    assert_eq!(State::new().current().hash().to_string(), "4fa5f40173c55821d1ead2293aa76c21");
+    assert_eq!(golden_state().current().hash().to_string(), "d6a02fdab585b2d63603f045a0749125");
 }
 
 #[test]
@@ -294,10 +298,10 @@ fn decode_errors_identify_the_invalid_field() {
     assert_eq!(decode(&|bytes| bytes[1] = 99), DecodeError::UnknownKind(99));
     assert_eq!(decode(&|bytes| bytes[17] = 4), DecodeError::UnknownPrecondition(4));
     assert_eq!(decode(&|bytes| bytes.push(0)), DecodeError::TrailingBytes(1));
-    let newer = decode(&|bytes| bytes[0] = 12).to_string();
+    let newer = decode(&|bytes| bytes[0] = 13).to_string();
     assert_eq!(
         newer,
-        "the log has format 12, but this release reads only formats up to 11. Use a newer release"
+        "the log has format 13, but this release reads only formats up to 12. Use a newer release"
     );
 }
 

@@ -9,7 +9,7 @@ use clap::Command;
 pub(super) const GROUPS: [(&str, &[&str]); 8] = [
     ("Run nodes", &["up", "serve", "cluster"]),
     ("Read and write keys", &["put", "get", "del", "list", "write", "txn", "lease", "lock"]),
-    ("Follow and undo changes", &["log", "undo", "history", "watch"]),
+    ("Follow and undo changes", &["log", "undo", "history", "watch", "discard"]),
     ("Diagnose", &["status", "doctor", "probe", "check"]),
     ("Back up and restore", &["backup", "restore", "export", "import"]),
     ("Control access", &["login", "logout", "token", "secret"]),

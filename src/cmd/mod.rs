@@ -125,6 +125,13 @@ enum CliCommand {
     ///
     /// Example: bitacora undo 42 --dry-run
     Undo(log::UndoArgs),
+    /// Discard the older history for ever
+    ///
+    /// Afterwards no client can read or undo these records, or read the keys as they were before
+    /// them. Current keys do not change. Needs the right admin.
+    ///
+    /// Example: bitacora discard --until 42
+    Discard(log::DiscardArgs),
     /// Watch keys for changes
     ///
     /// Fails over to another node if needed, without missing or repeating a change.
@@ -306,6 +313,7 @@ fn dispatch(subcommand: CliCommand) -> Result<Exit, CliError> {
             CliCommand::Import(args) => import::import(args).await,
             CliCommand::Log(args) => run_until_signal(log::print_log(args)).await,
             CliCommand::Undo(args) => log::undo(args).await,
+            CliCommand::Discard(args) => log::discard(args).await,
             CliCommand::Watch(args) => run_until_signal(watch::watch(args)).await,
             CliCommand::History(args) => watch::history(args).await,
             CliCommand::Lease(args) => lease::lease(args).await,

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bitacora_admission::{Budget, Permit};
 use bitacora_consensus::error::BarrierError;
 use bitacora_os::lock;
-use bitacora_state::command::Outcome;
 use bitacora_state::command::txn::KeyRange;
+use bitacora_state::command::{Cutoff, Outcome};
 use bitacora_state::{
     HistoryItem, KeyChange, Load, Owner, RangeItem, ReadError, RecordPage, RecordScan, StateView,
     borrowed,
@@ -428,6 +428,26 @@ impl Store {
         };
         let deadline = Instant::now() + STREAM_READ_TIMEOUT;
         Ok(Box::pin(self.run_blocking(budget, deadline, read)).await??.0)
+    }
+
+    /// Where the history begins without the record `last`, and those before it. Call
+    /// [`Self::read_barrier`] first.
+    pub async fn cutoff_after(
+        &self,
+        budget: &Budget,
+        deadline: Instant,
+        last: Index,
+    ) -> Result<Cutoff, StoreError> {
+        if last >= self.next_index() {
+            return Err(StoreError::RecordNotFound(last));
+        }
+        let index = last.next();
+        let find = move |store: &Self| match store.view().record_unix_ms(index) {
+            Ok(found) => found.unwrap_or_else(|| store.wall_unix_ms()),
+            // The time is only a hint for readers, and other nodes may still have these records.
+            Err(_) => 0,
+        };
+        Ok(Cutoff { index, unix_ms: self.run_blocking(budget, deadline, find).await? })
     }
 
     /// A receiver that has the last applied index.

@@ -532,7 +532,7 @@ fn a_wrong_method_gets_405_with_allow_and_an_unknown_route_gets_404() {
         ("PATCH", "/v1/kv/k", "GET,HEAD,PUT,DELETE,POST"),
         ("GET", "/write", "POST"),
         ("PUT", "/v1/kv", "GET,HEAD"),
-        ("DELETE", "/v1/log", "GET,HEAD"),
+        ("PUT", "/v1/log", "GET,HEAD,DELETE"),
         ("PUT", "/heartbeat", "GET,HEAD,POST"),
         ("GET", "/append", "POST"),
         ("GET", "/vote", "POST"),

@@ -110,7 +110,7 @@ fn filters_and_pages_agree_in_memory_and_in_tables() {
 }
 
 #[test]
-fn only_retention_discards_records_and_the_error_names_the_oldest_one() {
+fn a_compaction_keeps_records_but_retention_does_not_and_the_error_names_the_oldest_one() {
     let cluster = Cluster::start(1, &SHORT_HISTORY);
     let node = &cluster.nodes[0];
     let [first, second] = ["1", "2"].map(|value| write(node, &put("/v1/kv/a", value)));
@@ -249,4 +249,69 @@ fn the_cursor_of_a_page_does_not_depend_on_hidden_keys() {
         cluster.nodes[0].send(&page).expect_status(200).header_u64("Bitacora-Next-Index")
     });
     assert_eq!(cursors, [Some(own + 1); 2]);
+}
+
+#[test]
+fn discarded_records_are_gone_on_all_nodes_also_after_a_restart() {
+    let mut cluster = Cluster::start_secured(3, &["--snapshot-entries=10"], &secret::new());
+    let (away, asked) = (cluster.followers()[0], cluster.followers()[1]);
+    let node = &cluster.nodes[asked];
+    let token = create_token(node, "ana", r#""read":[""],"write":[""]"#);
+    let kept = write(node, &put("/v1/kv/kept", "1"));
+    let leaked = write(node, &put("/v1/kv/password", "hunter2".repeat(100)));
+    let deleted = write(node, &delete("/v1/kv/password"));
+    let restored = undo(deleted).header("Idempotency-Key", "once");
+    let undone = write(node, &restored);
+    let deleted = write(node, &delete("/v1/kv/password"));
+    let later = write(node, &put("/v1/kv/kept", "2"));
+    cluster.wait_all_caught_up();
+    cluster.nodes[away].kill();
+
+    let node = &cluster.nodes[asked];
+    node.send(&delete(format!("/v1/log?until={deleted}")).token(&token)).expect_status(403);
+    node.send(&delete("/v1/log")).expect_status(400);
+    node.send(&delete(format!("/v1/log?until={}", later + 1))).expect_status(404);
+    node.shell(&format!("bitacora discard --until {deleted}"), 0);
+    write(node, &delete(format!("/v1/log?until={kept}")));
+    assert_eq!(write(node, &restored), undone, "a retry needs no history");
+    let check = |node: &Node| {
+        let log = records(node, &get("/v1/log"));
+        assert_eq!(
+            json!([log[0]["index"], log[0]["changes"][0]["prev"]["value"]]),
+            json!([later, "1"])
+        );
+        assert_eq!(
+            json!([log[1]["kind"], log[1]["until"], log[1]["author"]]),
+            json!(["discard", deleted, "admin"])
+        );
+        assert_eq!(node.send(&get("/v1/history/password")).field("changes"), json!([]));
+        let (at, watch) =
+            (format!("/v1/kv/password?at={leaked}"), format!("/v1/watch?from={deleted}"));
+        for request in [get(at), get(watch), get("/v1/log?since=1h"), undo(deleted)] {
+            let gone = node.send(&request).expect_status(410);
+            assert_eq!(
+                json!([gone.field("first_index"), gone.field("first_time_ms")]),
+                json!([later, log[0]["time_ms"]])
+            );
+        }
+        let old = json!({"key": "cGFzc3dvcmQ=", "revision": leaked}).to_string();
+        node.send(&post("/v3/kv/range", old)).expect_status(400);
+    };
+    check(node);
+    eventually("a checkpoint has the discard", WAIT_TIMEOUT, || {
+        write(node, &put("/v1/kv/other", ""));
+        (node.metric("bitacora_raft_snapshot_index", "") > (later + 2) as f64).then_some(())
+    });
+    cluster.nodes[away].start();
+    cluster.nodes[asked].stop();
+    cluster.nodes[asked].start();
+    cluster.wait_all_caught_up();
+    cluster.running().for_each(check);
+
+    let node = &cluster.nodes[asked];
+    let history_bytes = || node.metric("bitacora_history_size_bytes", "");
+    eventually("the tables are counted", WAIT_TIMEOUT, || (history_bytes() > 1400.0).then_some(()));
+    let last = write(node, &put("/v1/kv/other", ""));
+    write(node, &delete(format!("/v1/log?until={last}")));
+    eventually("the tables are removed", WAIT_TIMEOUT, || (history_bytes() < 1400.0).then_some(()));
 }

@@ -85,7 +85,8 @@ const ALLOWED_TOKENS: [(&str, &[&str]); 10] = [
     ("other reader writer both all metrics", &["GET /v1/token"]),
 ];
 /// The query and the body of requests for which the description has no example.
-const EXAMPLES: [(&str, &str, &str); 6] = [
+const EXAMPLES: [(&str, &str, &str); 7] = [
+    ("DELETE /v1/log", "until=0", ""),
     ("GET /v1/kv", "prefix=a", ""),
     ("POST /v1/kv/{key}", "op=add", "1"),
     // The stream ends at once, because the data is always older.

@@ -66,7 +66,9 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 51] = [
+const REQUIRED_COUNTERS: [&str; 53] = [
+    "discards",
+    "writes_undone",
     "value_cache_misses",
     "damaged_tables_replaced",
     "old_documents_read",

@@ -1,7 +1,7 @@
 //! Clients that watch all keys, each time at a random node, and keep a copy of them. The former
 //! value of every change must be the one in the copy, so a gap or a duplicate is found at once. Now
 //! and then they read the past again: an old state, and the changes of a key. It must be what they
-//! saw then. They also watch through etcd's API, and compact the history.
+//! saw then. They also watch through etcd's API, and compact and discard the history.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -64,6 +64,8 @@ impl Watcher {
                 0..10 => self.check_past_read(node).await,
                 10..20 => self.check_key_history(node).await,
                 20 => self.compact(node).await,
+                // Only in some runs, because the log of the others is replayed from its start.
+                21..24 if self.clients.plan.seed.is_multiple_of(4) => self.discard(node).await,
                 _ => {}
             }
         }
@@ -114,6 +116,27 @@ impl Watcher {
             self.report_violation(&format!(
                 "node {node} still serves {index}, compacted at {applied}"
             ));
+        }
+    }
+
+    /// Discards the records up to the oldest known change. Afterwards no node may show it.
+    async fn discard(&mut self, node: usize) {
+        let Some(line) = self.lines.front() else { return };
+        let (index, key) = (line["index"].as_u64().unwrap(), key(&line["changes"][0]));
+        let request = Request::delete(format!("/v1/log?until={index}")).body(Bytes::new());
+        let response = self.send_once(node, request.unwrap()).await;
+        if response.is_none_or(|response| response.status != 200) {
+            return;
+        }
+        self.clients.net.count("discards");
+        let history = format!("/v1/history/{key}?before={}", index + 1);
+        for target in [history, format!("/v1/kv/{key}?at={}", index - 1)] {
+            let node = self.random.random_range(0..self.clients.plan.nodes());
+            let Some(response) = self.get(node, &target).await else { continue };
+            let is_empty = response.body.starts_with(br#"{"changes":[]"#);
+            if matches!(response.status, 200 | 404) && !is_empty {
+                self.report_violation(&format!("node {node} serves {target}, which is discarded"));
+            }
         }
     }
 

@@ -18,8 +18,8 @@ pub struct Record {
     /// The name of a token, `cert:NAME`, `system:anonymous` or `system:cluster`.
     pub author: String,
     #[schemars(extend("enum" = [
-        "write", "undo", "expiry", "lease", "compaction", "read", "cancel", "upgrade", "token",
-        "leader", "membership",
+        "write", "undo", "expiry", "lease", "compaction", "discard", "read", "cancel", "upgrade",
+        "token", "leader", "membership",
     ]))]
     pub kind: String,
     #[schemars(extend("enum" = ["applied", "rejected", "duplicate"]))]
@@ -30,6 +30,8 @@ pub struct Record {
     pub duplicate_of: Option<u64>,
     /// The index that an `undo` reverts.
     pub undoes: Option<u64>,
+    /// The index of the last record that a `discard` removes.
+    pub until: Option<u64>,
     pub idempotency_key: Option<String>,
     /// The new `leader`.
     pub node: Option<String>,

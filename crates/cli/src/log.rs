@@ -1,4 +1,4 @@
-//! `bitacora log` prints records, and `bitacora undo` reverts one.
+//! `bitacora log` prints records, `bitacora undo` reverts one, and `bitacora discard` removes them.
 //!
 //! With `--follow` the command survives the loss of the node that it reads from: it continues at
 //! the next index on another node. It shows no record twice and leaves out none.
@@ -66,6 +66,17 @@ pub struct UndoArgs {
     /// Only show what would change
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    write: WriteArgs,
+}
+
+/// `bitacora discard`.
+#[derive(Debug, clap::Args)]
+pub struct DiscardArgs {
+    /// The index of the last record to discard. `bitacora log --until 7d --limit 1` finds that of
+    /// a time
+    #[arg(long, value_name = "INDEX")]
+    until: u64,
     #[command(flatten)]
     write: WriteArgs,
 }
@@ -227,5 +238,13 @@ pub async fn undo(UndoArgs { index, dry_run, write }: UndoArgs) -> Result<Exit, 
         return Ok(Exit::Ok);
     }
     write.send(request, None, |_: &Receipt| Some(format!("index {index} is undone"))).await?;
+    Ok(Exit::Ok)
+}
+
+/// Discards the older records.
+pub async fn discard(DiscardArgs { until, write }: DiscardArgs) -> Result<Exit, CliError> {
+    let request = Request::new(Method::DELETE, "/v1/log").query("until", Some(until));
+    let effect = |_: &Receipt| Some(format!("all records up to index {until} are discarded"));
+    write.send(request, None, effect).await?;
     Ok(Exit::Ok)
 }

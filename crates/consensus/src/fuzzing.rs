@@ -108,6 +108,7 @@ pub fn fuzz_state_machine(bytes: &[u8]) {
                 Command::Upgrade { .. }
                 | Command::Idempotent { .. }
                 | Command::Cancel { .. }
+                | Command::Discard(_)
                 | Command::Token(_) => 0,
             };
             assert!(given <= encoded.len(), "keys and values are no longer than the proposal");

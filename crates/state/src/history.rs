@@ -37,15 +37,21 @@ pub struct PinMark {
 impl StateView {
     /// The index of the oldest record, or else of the next one.
     pub fn records_start(&self) -> Index {
+        self.unpruned_start().max(self.discarded.index)
+    }
+
+    /// The same, including the discarded records that this node has not pruned yet.
+    fn unpruned_start(&self) -> Index {
         let Some(tables) = &self.values.tables else { return self.changes.complete_from() };
         tables.history().first().map_or(tables.frontier().index, |span| span.indexes.start)
     }
 
     /// The first index from which no change is missing. Records without changes may be missing.
     pub fn history_start(&self) -> Index {
-        let start = self.records_start();
+        let start = self.unpruned_start();
         let stored = self.spans().first().map(|span| span.earlier_changes_end);
-        stored.or_else(|| self.changes_end_before(start)).map_or(start, |end| end.min(start))
+        let end = stored.or_else(|| self.changes_end_before(start)).unwrap_or(start);
+        end.min(start).max(self.discarded.index.min(self.changes.changes_end))
     }
 
     /// The index after the last change before the entry `index`, if that entry is in memory.
@@ -55,7 +61,8 @@ impl StateView {
 
     /// The wall clock in the oldest record, in milliseconds since 1970.
     pub fn history_start_unix_ms(&self) -> Option<u64> {
-        self.spans().first().map(|span| span.first_unix_ms).or_else(|| self.unflushed_unix_ms())
+        let stored = self.spans().first().map(|span| span.first_unix_ms);
+        Some(stored.or_else(|| self.unflushed_unix_ms())?.max(self.discarded.unix_ms))
     }
 
     /// The wall clock in the oldest record that is not in a table yet.
@@ -188,9 +195,12 @@ impl StateView {
     ) -> impl Iterator<Item = Result<KeyChange, ReadError>> {
         let flushed = self.changes.flushed;
         let unflushed = self.changes.of_key(key, flushed..self.changes.sequence(end).max(flushed));
-        let spans = self.spans().iter().rev().filter(move |span| span.indexes.start < end);
+        let start = self.discarded.index;
+        let spans = self.spans().iter().rev().take_while(move |span| start < span.indexes.end);
+        let spans = spans.filter(move |span| span.indexes.start < end);
         let stored = spans.map(move |span| self.stored()?.of_key(span, key, end)).flatten_ok();
-        unflushed.rev().map(Ok).chain(stored).map(|sequence| self.change(sequence?))
+        let changes = unflushed.rev().map(Ok).chain(stored).map(|sequence| self.change(sequence?));
+        changes.take_while(move |change| !matches!(change, Ok(change) if change.index < start))
     }
 
     /// Refuses an index that a client has compacted. Only etcd's API does that.

@@ -17,8 +17,8 @@ use super::changes::{ChangeHistory, ChangeSource, KeyChange};
 use super::dedup::DedupTable;
 use super::leases::Leases;
 use super::tokens::Tokens;
-use crate::command::Format;
 use crate::command::txn::{KeyRange, KeySnapshot};
+use crate::command::{Cutoff, Format};
 use crate::entry_codec::REFERENCE_BYTES;
 use crate::tables::Frontier;
 use crate::values::Values;
@@ -115,6 +115,8 @@ pub struct StateView {
     digest_sum: u128,
     /// See [`Self::compacted_index`].
     pub(super) compacted_index: Index,
+    /// Older records are not readable, even if a table still has them.
+    pub(super) discarded: Cutoff,
     pub(super) changes: ChangeHistory,
     pub(super) writes: DedupTable,
     pub(super) leases: Leases,
@@ -230,17 +232,24 @@ impl StateView {
         self.compacted_index
     }
 
+    /// The index before which an administrator has discarded the history, or 0.
+    pub fn discarded_index(&self) -> Index {
+        self.discarded.index
+    }
+
     /// The hash of all keys and of `applied`. O(1).
     pub fn hash(&self) -> StateHash {
         let applied = self.applied.map(|at| (at.term.get(), at.index.get()));
         let (term, index) = applied.unwrap_or_default();
-        let mut header = [0; 42];
+        let mut header = [0; 58];
         let mut out = header.as_mut_slice();
         out.put_u8(applied.is_some().into());
         out.put_u64_le(term);
         out.put_u64_le(index);
         out.put_u8(self.format.get());
         out.put_u64_le(self.compacted_index.get());
+        out.put_u64_le(self.discarded.index.get());
+        out.put_u64_le(self.discarded.unix_ms);
         out.put_u64_le(self.changes.end());
         out.put_u64_le(self.values.next_id());
         StateHash(self.total_digest().wrapping_add(xxh3_128(&header)))

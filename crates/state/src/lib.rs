@@ -271,6 +271,13 @@ impl State {
             Command::Token(change) => {
                 Outcome::Token(self.current.tokens.apply(source.index, change.clone()))
             }
+            Command::Discard(cutoff) => {
+                let discarded = &mut self.current.discarded;
+                // The record of this entry stays, and says who has discarded the others.
+                discarded.index = discarded.index.max(cutoff.index.min(source.index));
+                discarded.unix_ms = discarded.unix_ms.max(cutoff.unix_ms.min(source.wall_unix_ms));
+                Outcome::Applied
+            }
         })
     }
 

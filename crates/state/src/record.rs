@@ -76,6 +76,8 @@ pub enum Action {
     Lease,
     /// Hides old revisions from etcd's API.
     Compaction,
+    /// Discards the records before this index.
+    Discard(Index),
     /// A transaction that only reads.
     Read,
     /// Cancels the write with the id in the header.
@@ -276,6 +278,7 @@ fn action(state: &StateView, command: &Command) -> Action {
         Command::Cancel { .. } => Action::Cancel,
         Command::Upgrade { format } => Action::Upgrade(*format),
         Command::Token(change) => token_action(state, change),
+        Command::Discard(cutoff) => Action::Discard(cutoff.index),
     }
 }
 

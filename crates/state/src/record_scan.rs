@@ -98,6 +98,15 @@ impl StateView {
         Ok(RecordPage { items, rest })
     }
 
+    /// The wall clock in the record `index`, in milliseconds since 1970. `None` if it is not applied.
+    pub fn record_unix_ms(&self, index: Index) -> Result<Option<u64>, ReadError> {
+        let scan =
+            RecordScan { indexes: index..index.next(), is_reverse: false, keys: None, limit: 1 };
+        let mut unix_ms = None;
+        self.records(&scan, |item| unix_ms.replace(item.header().wall_unix_ms).is_none())?;
+        Ok(unix_ms)
+    }
+
     fn parts(&self, indexes: Range<Index>) -> impl DoubleEndedIterator<Item = Part<'_>> {
         let boundary = self.changes.complete_from().clamp(indexes.start, indexes.end);
         let stored = self.spans().iter().map(move |span| {

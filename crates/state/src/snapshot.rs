@@ -38,8 +38,8 @@ pub const CHUNK_BYTES: usize = 1 << 20;
 const ENTRY_FIXED: usize = 2 + HEADER_BYTES;
 const ENTRY_FIXED_BYTES: u64 = ENTRY_FIXED as u64;
 
-/// The snapshot of an empty state: magic, format, position, five lengths, four numbers, hash and CRC.
-const FRAME_BYTES: u64 = 8 + 1 + 17 + 5 * 8 + 4 * 8 + 16 + 4;
+/// The snapshot of an empty state: magic, format, position, five lengths, six numbers, hash and CRC.
+const FRAME_BYTES: u64 = 8 + 1 + 17 + 5 * 8 + 6 * 8 + 16 + 4;
 const LEASE_BYTES: u64 = 33;
 /// What precedes an encoded token.
 const TOKEN_FIXED_BYTES: u64 = 8 + 4;
@@ -117,11 +117,9 @@ pub fn encode<'a>(
         .chain(view.leases(None).map(|(id, lease)| Section::Lease(id, lease)))
         .chain(number(view.tokens_len() as u64))
         .chain(view.tokens().map(|(id, token)| Section::Token(id, token)))
-        .chain(
-            [view.compacted_index().get(), sequence, value_id, view.changes.changes_end.get()]
-                .into_iter()
-                .flat_map(number),
-        )
+        .chain(number(view.compacted_index().get()))
+        .chain([view.discarded.index.get(), view.discarded.unix_ms].into_iter().flat_map(number))
+        .chain([sequence, value_id, view.changes.changes_end.get()].into_iter().flat_map(number))
         .chain(once(Section::Bytes(view.hash().to_bytes().to_vec())))
         .chain(once(Section::Checksum));
     let values = (form == Form::Backup).then(|| view.values());

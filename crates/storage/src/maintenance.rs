@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bitacora_os::{disk, lock};
+use bitacora_state::command::Cutoff;
 use roaring::RoaringTreemap;
 
 use crate::Storage;
@@ -28,8 +29,8 @@ const SMALL_TABLES_MAX: usize = 8;
 pub struct Retention {
     /// The oldest table is pruned if the others have this size.
     pub max_bytes: u64,
-    /// A table is pruned if its last change is before this time.
-    pub expired_unix_ms: u64,
+    /// A table is pruned if its last record is before this time, or before this index.
+    pub expired: Cutoff,
     /// With less free space, all but the newest changes may be pruned.
     pub low_free_bytes: u64,
     /// With less free space, all changes may be pruned. For a disk on which writes are refused.
@@ -126,13 +127,18 @@ impl Rewrite {
     }
 }
 
+fn is_before(table: &Table, cutoff: Cutoff) -> bool {
+    let history = &table.meta.history;
+    history.last_unix_ms < cutoff.unix_ms || history.end_index <= cutoff.index.get()
+}
+
 impl Storage {
-    /// Whether the checkpoint is damaged, or keeps changes from being pruned that are before this time.
-    pub fn is_checkpoint_due(&self, expired_unix_ms: u64) -> bool {
+    /// Whether the checkpoint is damaged, or keeps expired changes from being pruned.
+    pub fn is_checkpoint_due(&self, expired: Cutoff) -> bool {
         let (durable, version) = (self.snapshot(), self.version());
         let uncovered =
             version.tables.history.get(durable.as_ref().map_or(0, |it| it.tables.history.len()));
-        uncovered.is_some_and(|table| table.meta.history.last_unix_ms < expired_unix_ms)
+        uncovered.is_some_and(|table| is_before(table, expired))
             || durable.is_some_and(|it| it.checkpoint.is_damaged.load(Ordering::Relaxed))
     }
 
@@ -174,8 +180,7 @@ impl Storage {
         durable: &Snapshot,
         retention: &Retention,
     ) -> io::Result<bool> {
-        let is_expired =
-            |table: &Table, _| table.meta.history.last_unix_ms < retention.expired_unix_ms;
+        let is_expired = |table: &Table, _| is_before(table, retention.expired);
         let is_surplus = |table: &Table, (bytes, count): (u64, usize)| {
             bytes - table.meta.history_bytes() >= retention.max_bytes || count > HISTORY_TABLES_MAX
         };

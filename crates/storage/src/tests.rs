@@ -9,7 +9,7 @@ use std::time::Duration;
 use bitacora_os::fake::{ManualClock, MemDisk, TearPolicy};
 use bitacora_os::{Os, disk};
 use bitacora_state::command::txn::{Condition, KeyRange, Operand, Relation, Txn, TxnOp};
-use bitacora_state::command::{Command, Expiry, Outcome, Precondition, Proposal};
+use bitacora_state::command::{Command, Cutoff, Expiry, Outcome, Precondition, Proposal};
 use bitacora_state::{
     HistoryItem, KeyChange, Load, ReadError, RecordScan, State, StateView, borrowed,
 };
@@ -566,7 +566,11 @@ fn overwrites_leave_at_most_twice_the_kept_bytes_and_old_changes_expire() {
     let mut random = StdRng::seed_from_u64(0);
     let model = Model::new((0..2000).map(|_| put(random.random_range(0..200), 1000)));
     let mut node = Node::at(&model, 2000);
-    node.maintain(Retention { expired_unix_ms: 1900, ..keep(u64::MAX) }).unwrap();
+    node.maintain(Retention {
+        expired: Cutoff { unix_ms: 1900, ..Cutoff::default() },
+        ..keep(u64::MAX)
+    })
+    .unwrap();
     assert!((1880..=1900).contains(&node.state.current().history_start().get()));
     assert!(node.disk.used_bytes() < 2 * 300 * 1000 && !node.storage.usage().is_history_full);
     node.check(&model).unwrap();

@@ -23,7 +23,7 @@ use crate::api::common::auth::access::Permission::{
 use crate::api::common::paths::PROPOSE_PATH;
 use crate::api::http::admin::{activity, backup, cluster, doctor, faults, health, members, tokens};
 use crate::api::http::data::{
-    framing, get, history, leases, locks, log, put, txn, undo, watch, write_status,
+    discard, framing, get, history, leases, locks, log, put, txn, undo, watch, write_status,
 };
 use crate::api::http::params::{self, IDEMPOTENCY_KEY, KEY_WRITE_HEADERS, WRITE};
 use crate::api::http::{legacy, web_ui};
@@ -231,6 +231,10 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
             &[BadParameter, Compacted, DataDamaged, NotReady, ShuttingDown, Timeout, Internal],
         ])
         .traced(),
+    delete("/v1/log", Admin, handler!(discard::discard), "Discards the older records for ever")
+        .with_write_defaults()
+        .query(discard::DISCARD_PARAMS)
+        .errors(&[LEADER_ERRORS, WRITE_ERRORS, &[RecordNotFound]]),
     post("/v1/log/{index}/undo", WriteAnyKey, handler!(undo::undo), "Reverts one write")
         .with_write_defaults()
         .query(undo::UNDO_PARAMS)

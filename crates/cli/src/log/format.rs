@@ -45,6 +45,7 @@ fn format_action(record: &Record) -> String {
     let text = match record.kind.as_str() {
         "write" => String::new(),
         "undo" => format!("undo of {}", or_dash(record.undoes)),
+        "discard" => format!("discard all records up to {}", or_dash(record.until)),
         "leader" => format!("{} leads in term {}", or_dash(record.node.as_ref()), record.term),
         "membership" => match (names(&record.voters), names(&record.learners)) {
             (voters, learners) if learners.is_empty() => format!("voters {voters}"),

@@ -48,7 +48,7 @@ impl DiskSpaceMonitor {
                 0 => (self.space.volume_bytes() / VOLUME_DIVISOR).min(HISTORY_DEFAULT_MAX_BYTES),
                 bytes => bytes,
             },
-            expired_unix_ms: self.raft.expired_unix_ms(),
+            expired: self.raft.history_cutoff(),
             low_free_bytes: space.enough.saturating_add(PRUNE_MARGIN_TABLES * config.table_bytes),
             full_free_bytes: if space.level == SpaceLevel::Enough { 0 } else { space.enough },
         })

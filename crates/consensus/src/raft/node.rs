@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_os::lock;
-use bitacora_state::command::Outcome;
+use bitacora_state::command::{Cutoff, Outcome};
 use bitacora_state::{StateHash, StateView};
 use bitacora_storage::Storage;
 use bitacora_telemetry::TraceContext;
@@ -496,9 +496,9 @@ impl Raft {
         }
     }
 
-    /// Changes before this time have expired.
-    pub(crate) fn expired_unix_ms(&self) -> u64 {
-        self.inner.machine.expired_unix_ms()
+    /// Records before this time have expired, and those before this index are discarded.
+    pub(crate) fn history_cutoff(&self) -> Cutoff {
+        self.inner.machine.history_cutoff()
     }
 
     /// Why this node does not apply the next entry, if it cannot.

@@ -25,7 +25,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::txn::{Txn, TxnKind};
 use super::{
-    Command, Expiry, Format, Precondition, Principal, Proposal, TokenChange, UnsupportedFormat,
+    Command, Cutoff, Expiry, Format, Precondition, Principal, Proposal, TokenChange,
+    UnsupportedFormat,
 };
 
 /// Set in the length of a value that has a content type.
@@ -47,6 +48,7 @@ const KIND_RENEW_TOKEN: u8 = 14;
 const KIND_ROTATE_TOKEN: u8 = 15;
 const KIND_EXPIRE_TOKEN: u8 = 16;
 const KIND_UNDO: u8 = 17;
+const KIND_DISCARD: u8 = 18;
 
 /// Why bytes cannot be decoded as a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -103,7 +105,8 @@ pub fn command_hash(command: &Command) -> u128 {
     out.put_u8(command_kind(command));
     match command {
         // The rest depends on the state when the request arrives, so it differs in a retry.
-        Command::Txn(Txn { kind: TxnKind::Undo(index), .. }) => out.put_u64_le(index.get()),
+        Command::Txn(Txn { kind: TxnKind::Undo(index), .. })
+        | Command::Discard(Cutoff { index, .. }) => out.put_u64_le(index.get()),
         _ => put_body(&mut out, command),
     }
     xxh3_128(&out)
@@ -129,6 +132,7 @@ const fn command_kind(command: &Command) -> u8 {
         Command::Token(TokenChange::Rotate { .. }) => KIND_ROTATE_TOKEN,
         Command::Token(TokenChange::Revoke { .. }) => KIND_REVOKE_TOKEN,
         Command::Token(TokenChange::Expire { .. }) => KIND_EXPIRE_TOKEN,
+        Command::Discard(_) => KIND_DISCARD,
     }
 }
 
@@ -168,6 +172,10 @@ fn put_body(out: &mut BytesMut, command: &Command) {
         }
         Command::Cancel { id } => put_text(out, id.as_str()),
         Command::Token(change) => token::put_token_change(out, change),
+        Command::Discard(Cutoff { index, unix_ms }) => {
+            out.put_u64_le(index.get());
+            out.put_u64_le(*unix_ms);
+        }
     }
 }
 
@@ -203,6 +211,7 @@ fn encoded_size_hint(command: &Command) -> usize {
         Command::Put { key, value, .. } => one(key, Some(value)),
         Command::Delete { key, .. } => one(key, None),
         Command::Idempotent { id, command } => 2 + id.as_str().len() + encoded_size_hint(command),
+        Command::Discard(_) => 16,
         // The buffer grows while they are encoded.
         Command::Txn(_) | Command::Upgrade { .. } | Command::Cancel { .. } | Command::Token(_) => 0,
     }
@@ -328,6 +337,10 @@ impl<'a> Decoder<'a> {
             }
             KIND_BATCH => Command::Txn(Txn { kind: TxnKind::Batch, ..self.txn(0)? }),
             KIND_TXN => Command::Txn(self.txn(0)?),
+            KIND_DISCARD => Command::Discard(Cutoff {
+                index: Index::new(self.u64("index")?),
+                unix_ms: self.u64("time")?,
+            }),
             KIND_UNDO => {
                 let kind = TxnKind::Undo(Index::new(self.u64("index")?));
                 Command::Txn(Txn { kind, ..self.txn(0)? })

@@ -8,10 +8,10 @@ use std::fmt;
 pub struct Format(u8);
 
 impl Format {
-    /// A new cluster starts with this format. Lower numbers have a history without records.
-    pub const OLDEST: Self = Self(11);
+    /// A new cluster starts with this format.
+    pub const OLDEST: Self = Self(12);
     /// The newest format that this release reads.
-    pub const NEWEST: Self = Self(11);
+    pub const NEWEST: Self = Self(12);
 
     /// Any format, for example that of a peer with a newer release.
     pub const fn new(number: u8) -> Self {

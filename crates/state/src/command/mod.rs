@@ -75,6 +75,17 @@ pub enum Command {
     },
     /// Changes the tokens.
     Token(TokenChange),
+    /// Makes the older records unreadable, so that nodes may remove them. It changes no key.
+    Discard(Cutoff),
+}
+
+/// A point in the history: an index and a time.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Cutoff {
+    /// The first entry that is kept.
+    pub index: Index,
+    /// Milliseconds since 1970.
+    pub unix_ms: u64,
 }
 
 /// How much more space the keys and values may need after a command.
@@ -116,7 +127,8 @@ impl Command {
             | Self::Txn(_)
             | Self::Cancel { .. }
             | Self::Upgrade { .. }
-            | Self::Token(_) => Format::OLDEST,
+            | Self::Token(_)
+            | Self::Discard(_) => Format::OLDEST,
         }
     }
 
@@ -125,7 +137,7 @@ impl Command {
     pub fn with_write_id(self, id: Option<WriteId>) -> Self {
         let Some(id) = id else { return self };
         match self {
-            Self::Put { .. } | Self::Delete { .. } | Self::Txn(_) => {
+            Self::Put { .. } | Self::Delete { .. } | Self::Txn(_) | Self::Discard(_) => {
                 Self::Idempotent { id, command: Box::new(self) }
             }
             Self::Idempotent { .. }
@@ -155,9 +167,11 @@ impl Command {
                 StateGrowth::Permanent
             }
             Self::Put { value, .. } => StateGrowth::leased(value),
-            Self::Delete { .. } | Self::Upgrade { .. } | Self::Cancel { .. } | Self::Token(_) => {
-                StateGrowth::None
-            }
+            Self::Delete { .. }
+            | Self::Upgrade { .. }
+            | Self::Cancel { .. }
+            | Self::Token(_)
+            | Self::Discard(_) => StateGrowth::None,
             Self::Txn(txn) => txn.growth(),
         }
     }
@@ -172,7 +186,7 @@ impl Command {
                         matches!(op, Put { .. } | Update { .. } | Add { .. } | Grant { .. })
                     })
             }
-            command => matches!(command, Self::Delete { .. }),
+            command => matches!(command, Self::Delete { .. } | Self::Discard(_)),
         }
     }
 
@@ -233,7 +247,7 @@ pub enum Outcome {
         /// The index of the last change; `None` if the key did not exist.
         previous: Option<Index>,
     },
-    /// A write or a batch was applied.
+    /// A write, a batch or `Discard` was applied.
     Applied,
     /// `Txn` was applied.
     Txn(TxnResult),

@@ -123,9 +123,10 @@ impl Authorizer<'_> {
             }
             Command::Txn(txn) => self.check_txn(txn),
             Command::Cancel { .. } => self.check_any_write(),
-            Command::Idempotent { .. } | Command::Upgrade { .. } | Command::Token(_) => {
-                Err(Denied::NotAdmin)
-            }
+            Command::Idempotent { .. }
+            | Command::Upgrade { .. }
+            | Command::Token(_)
+            | Command::Discard(_) => Err(Denied::NotAdmin),
         }
     }
 

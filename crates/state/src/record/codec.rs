@@ -134,6 +134,10 @@ fn put_action(out: &mut Vec<u8>, action: &Action) {
                 put_text(out, None);
             }
         }
+        Action::Discard(index) => {
+            out.put_u8(12);
+            out.put_u64_le(index.get());
+        }
     }
 }
 
@@ -153,6 +157,7 @@ fn get_action(input: &mut &[u8]) -> Option<Action> {
         }
         10 => Action::Leader(get_optional(input).ok()?),
         11 => Action::Membership { voters: get_names(input)?, learners: get_names(input)? },
+        12 => Action::Discard(get_index(input)?),
         _ => return None,
     })
 }

@@ -138,9 +138,13 @@ impl<'a, R: Read> Decoder<'a, R> {
     ) -> Result<(), SnapshotError> {
         view.tokens = self.tokens(view.applied())?;
         view.compacted_index = Index::new(self.u64("compacted index")?);
+        view.discarded.index = Index::new(self.u64("discarded index")?);
+        view.discarded.unix_ms = self.u64("discarded time")?;
         let (sequence, value_id) = (self.u64("frontier")?, self.u64("frontier")?);
         let (changes_end, index) = (Index::new(self.u64("revision")?), view.next_index());
-        if changes_end > index || i64::try_from(sequence.max(value_id)).is_err() {
+        if changes_end.max(view.discarded.index) > index
+            || i64::try_from(sequence.max(value_id)).is_err()
+        {
             return Err(SnapshotError::Corrupt("its counters are not valid"));
         }
         view.changes = ChangeHistory::new(Frontier { sequence, value_id, index }, changes_end);

@@ -1,5 +1,6 @@
 //! Endpoints for keys, transactions, watches, the log, leases and locks.
 
+pub(crate) mod discard;
 pub(crate) mod framing;
 pub(crate) mod get;
 pub(crate) mod history;

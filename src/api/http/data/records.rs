@@ -5,7 +5,7 @@ use std::fmt::Write;
 use bitacora_admission::Budget;
 use bitacora_api::{self as api, Record};
 use bitacora_state::{Action, HistoryItem, RecordHeader, RecordOutcome};
-use bitacora_types::{KeyEntry, NodeName};
+use bitacora_types::{Index, KeyEntry, NodeName};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
 
@@ -55,6 +55,9 @@ fn action_json(action: &Action) -> Record {
         Action::Expiry => of_kind("expiry"),
         Action::Lease => of_kind("lease"),
         Action::Compaction => of_kind("compaction"),
+        Action::Discard(first) => {
+            Record { until: first.previous().map(Index::get), ..of_kind("discard") }
+        }
         Action::Read => of_kind("read"),
         Action::Cancel => of_kind("cancel"),
         Action::Upgrade(format) => Record { format: Some(format.get()), ..of_kind("upgrade") },

@@ -27,7 +27,7 @@ use bitacora_config::LogConfig;
 use bitacora_os::panic::AbortOnPanicGuard;
 use bitacora_os::{LockGuard, lock, process};
 use bitacora_state::command::txn::{Txn, TxnKind};
-use bitacora_state::command::{Command, Outcome};
+use bitacora_state::command::{Command, Cutoff, Outcome};
 use bitacora_state::snapshot::{self, Form};
 use bitacora_state::{EntryContent, ReadError, State, StateHash, StateView};
 use bitacora_storage::Storage;
@@ -241,12 +241,13 @@ impl StateMachine {
         &self.shared.storage
     }
 
-    /// Changes before this time have expired. Neither this node's clock nor the leader's decides alone.
-    pub(crate) fn expired_unix_ms(&self) -> u64 {
+    /// What may be pruned. Neither this node's clock nor the leader's decides alone.
+    pub(crate) fn history_cutoff(&self) -> Cutoff {
         let (context, newest) =
             (&self.shared.context, self.with_state(StateView::history_end_unix_ms));
         let now = context.os.clock.wall_unix_ms().min(newest.unwrap_or_default());
-        now.saturating_sub(whole_ms(context.log.history_max_age))
+        let unix_ms = now.saturating_sub(whole_ms(context.log.history_max_age));
+        Cutoff { index: self.with_state(StateView::discarded_index), unix_ms }
     }
 
     /// Accepts gaps between entries, for openraft's test suite.
@@ -329,7 +330,7 @@ impl StateMachine {
     pub(crate) fn is_snapshot_due(&self, space: DiskSpace) -> bool {
         let (context, since) = (&self.shared.context, *self.shared.since_snapshot());
         since.is_due(&context.log, space, context.os.clock.monotonic())
-            || self.shared.storage.is_checkpoint_due(self.expired_unix_ms())
+            || self.shared.storage.is_checkpoint_due(self.history_cutoff())
     }
 
     /// Whether the newest snapshot is ahead of the state.

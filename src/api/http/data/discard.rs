@@ -1,0 +1,38 @@
+//! `DELETE /v1/log`: discards the older records on all nodes.
+
+use axum::response::{IntoResponse, Response};
+use bitacora_state::command::Command;
+use bitacora_types::Index;
+
+use crate::api::common::error::ApiError;
+use crate::api::common::read;
+use crate::api::http::extract::{Context, WriteRequest};
+use crate::api::http::params::{self, Param, ParamKind};
+use crate::store::Consistency;
+
+/// Parameters of `DELETE /v1/log`.
+pub(crate) const DISCARD_PARAMS: &[Param] = &[
+    Param {
+        is_required: true,
+        ..Param::new(
+            "until",
+            ParamKind::Number(0, u64::MAX, None),
+            "The index of the last record to discard.",
+        )
+    },
+    params::ACKS,
+    params::TIMEOUT,
+    params::FORWARD,
+];
+
+/// `DELETE /v1/log`.
+pub(crate) async fn discard(mut write: WriteRequest) -> Result<Response, ApiError> {
+    let until = write.context.params.number("until", 0, u64::MAX)?.map(Index::new);
+    let until = until.ok_or_else(|| {
+        params::bad_parameter("until", "must be the index of the last record to discard")
+    })?;
+    let Context { app, access, budget, deadline, .. } = &write.context;
+    read::barrier(app, access, Consistency::Linearizable, *deadline).await?;
+    let cutoff = app.store.cutoff_after(budget, *deadline, until).await?;
+    Ok(write.submit(Command::Discard(cutoff)).await?.into_response())
+}
