@@ -90,7 +90,9 @@ impl Store {
         if cost > 1 && command.growth() != StateGrowth::None {
             let paced = self.inner.consensus.disks.pace_write((cost - 1) * BYTES_PER_COST_UNIT);
             let paced = Box::pin(timeout_at(deadline, paced)).await;
-            paced.map_err(|_| StoreError::Overloaded { what: "its disk is almost full" })?;
+            paced.map_err(|_| StoreError::Overloaded {
+                what: "its disk, or those of a majority, are almost full",
+            })?;
         }
         // The results of the writes before it may have taken the tenant's memory.
         if may_return_values(command) {

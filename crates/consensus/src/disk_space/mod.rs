@@ -26,7 +26,7 @@ use tokio::time::Instant;
 
 pub use self::tracker::WriteCapacity;
 
-use self::tracker::{SpaceTracker, quorum_space_level};
+use self::tracker::{SpaceTracker, quorum_space};
 use super::control::{ControlRequest, ControlResponse, send_control_request};
 use super::followers::{DiskSpace, SpaceLevel};
 use super::raft::error::StartError;
@@ -39,6 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const LOW_SPACE_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a leader asks the other voters for their disk space.
 const PEER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const CHECKS_PER_PEER_POLL: u64 = 5;
 
 /// The log is purged when it can write fewer files than this before writes are refused. Two of them
 /// are allocated in advance, and the others last until the snapshot is complete.
@@ -276,28 +277,33 @@ impl DiskSpaceMonitor {
                 short.push((voter.name.clone(), space));
             }
         }
-        let member_level = |node: RaftId| {
+        let member_room = |node: RaftId| {
             let is_responsive =
                 self.raft.since_last_contact(node).is_some_and(|it| it < self.raft.leader_lease());
             // A voter that was not asked yet is not known to be low on space.
-            is_responsive
-                .then(|| self.member_space(node).map_or(SpaceLevel::Enough, |space| space.level))
+            let room = self.member_space(node).map(|space| room(space, CHECKS_PER_PEER_POLL));
+            is_responsive.then(|| room.unwrap_or((SpaceLevel::Enough, u64::MAX)))
         };
         // During a change of the voters: for each of the two sets.
-        let levels = self.raft.voter_sets().into_iter().map(|voters| {
+        let rooms = self.raft.voter_sets().into_iter().map(|voters| {
             let others = voters.into_iter().filter(|node| *node != me);
-            quorum_space_level(own.level, others.map(member_level).collect())
+            quorum_space(room(own, 1), others.map(member_room).collect())
         });
-        let leads = status.role == Role::Leader;
-        let level = if leads { levels.min().unwrap_or(own.level) } else { own.level };
+        let least = rooms.min().filter(|_| status.role == Role::Leader);
+        let (level, spare_bytes) = least.unwrap_or_else(|| room(own, 1));
         let now = WriteCapacity { level, low_space_voters: short.into() };
-        let before = self.space.replace_write_capacity(now.clone());
+        let before = self.space.replace_write_capacity(now.clone(), spare_bytes);
         if own.level == SpaceLevel::Enough
             && (before.level == SpaceLevel::Enough) != (level == SpaceLevel::Enough)
         {
             log_quorum_capacity(&now);
         }
     }
+}
+
+/// The level of a disk, and the space above its reserve for each of the `checks` that use this report.
+const fn room(space: DiskSpace, checks: u64) -> (SpaceLevel, u64) {
+    (space.level, space.free.saturating_sub(space.reserve) / checks)
 }
 
 fn log_quorum_capacity(now: &WriteCapacity) {

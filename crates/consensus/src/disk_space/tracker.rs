@@ -102,11 +102,14 @@ impl SpaceTracker {
         lock(&self.write_capacity).clone()
     }
 
-    /// Returns the previous value.
-    pub(super) fn replace_write_capacity(&self, capacity: WriteCapacity) -> WriteCapacity {
-        let DiskSpace { free, reserve, .. } = self.current();
+    /// Returns the previous value. `spare_bytes`: how much space writes may take until the next check.
+    pub(super) fn replace_write_capacity(
+        &self,
+        capacity: WriteCapacity,
+        spare_bytes: u64,
+    ) -> WriteCapacity {
         let admissible_bytes = match capacity.level {
-            SpaceLevel::Enough => free.saturating_sub(reserve) / SPACE_PER_WRITTEN_BYTE + 1,
+            SpaceLevel::Enough => spare_bytes / SPACE_PER_WRITTEN_BYTE + 1,
             // They need not wait, because they are refused.
             SpaceLevel::Deletes | SpaceLevel::Reserve => u64::MAX,
         };
@@ -203,12 +206,9 @@ fn classify_space(
 /// What a leader may accept: what fits on its own disk, and on the disks of enough other voters for
 /// a majority. `None` is a voter that does not respond: it accepts nothing. If too few voters
 /// respond, that does not count as a lack of space.
-pub(super) fn quorum_space_level(
-    own: SpaceLevel,
-    mut others: Vec<Option<SpaceLevel>>,
-) -> SpaceLevel {
+pub(super) fn quorum_space<T: Ord + Copy>(own: T, mut others: Vec<Option<T>>) -> T {
     let needed = others.len().div_ceil(2);
-    if own == SpaceLevel::Reserve || others.iter().flatten().count() < needed {
+    if others.iter().flatten().count() < needed {
         return own;
     }
     // Voters that do not respond come last.
@@ -252,32 +252,34 @@ mod tests {
     #[test]
     fn a_leader_accepts_what_fits_on_the_disks_of_a_majority() {
         use SpaceLevel::{Deletes, Enough, Reserve};
-        assert_eq!(quorum_space_level(Enough, vec![]), Enough);
-        assert_eq!(quorum_space_level(Deletes, vec![]), Deletes);
+        assert_eq!(quorum_space(Enough, vec![]), Enough);
+        assert_eq!(quorum_space(Deletes, vec![]), Deletes);
+        let spare = vec![Some((Enough, 2)), Some((Enough, 5))];
         assert_eq!(
-            quorum_space_level(Enough, vec![Some(Enough), Some(Reserve)]),
+            quorum_space((Enough, 900), spare),
+            (Enough, 5),
+            "the better follower limits it"
+        );
+        assert_eq!(
+            quorum_space(Enough, vec![Some(Enough), Some(Reserve)]),
             Enough,
             "one voter may be full"
         );
-        assert_eq!(quorum_space_level(Enough, vec![Some(Deletes), Some(Reserve)]), Deletes);
+        assert_eq!(quorum_space(Enough, vec![Some(Deletes), Some(Reserve)]), Deletes);
         assert_eq!(
-            quorum_space_level(Enough, vec![None, Some(Reserve)]),
+            quorum_space(Enough, vec![None, Some(Reserve)]),
             Reserve,
             "this voter is needed"
         );
-        assert_eq!(quorum_space_level(Enough, vec![None, None]), Enough, "too few voters answer");
-        assert_eq!(quorum_space_level(Reserve, vec![Some(Enough), Some(Enough)]), Reserve);
-        assert_eq!(quorum_space_level(Deletes, vec![Some(Enough), Some(Enough)]), Deletes);
-        assert_eq!(quorum_space_level(Deletes, vec![Some(Reserve), Some(Reserve)]), Reserve);
+        assert_eq!(quorum_space(Enough, vec![None, None]), Enough, "too few voters answer");
+        assert_eq!(quorum_space(Reserve, vec![Some(Enough), Some(Enough)]), Reserve);
+        assert_eq!(quorum_space(Deletes, vec![Some(Enough), Some(Enough)]), Deletes);
+        assert_eq!(quorum_space(Deletes, vec![Some(Reserve), Some(Reserve)]), Reserve);
         let five = |two: SpaceLevel, three: SpaceLevel| {
             vec![Some(Reserve), Some(Enough), Some(two), Some(three)]
         };
-        assert_eq!(quorum_space_level(Enough, five(Enough, Reserve)), Enough);
-        assert_eq!(quorum_space_level(Enough, five(Deletes, Reserve)), Deletes);
-        assert_eq!(
-            quorum_space_level(Enough, vec![Some(Reserve)]),
-            Reserve,
-            "two voters need both"
-        );
+        assert_eq!(quorum_space(Enough, five(Enough, Reserve)), Enough);
+        assert_eq!(quorum_space(Enough, five(Deletes, Reserve)), Deletes);
+        assert_eq!(quorum_space(Enough, vec![Some(Reserve)]), Reserve, "two voters need both");
     }
 }
