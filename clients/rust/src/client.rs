@@ -449,7 +449,7 @@ impl Client {
 
     /// Adds the other cluster members as failover targets, and removes the URLs of nodes of another
     /// cluster. Returns whether a node returned the member list.
-    pub(crate) async fn discover_members(&mut self) -> bool {
+    pub async fn discover_members(&mut self) -> bool {
         let Ok(mut cluster) = self.cluster().await else { return false };
         let heartbeats = self.heartbeats().await;
         for (url, heartbeat) in std::mem::take(&mut self.urls).into_iter().zip(heartbeats) {

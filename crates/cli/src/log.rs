@@ -6,7 +6,7 @@
 mod format;
 
 use bitacora_api::{LogEvent, PAGE_MAX, Receipt, UndoPlan};
-use bitacora_client::tools::StreamEvent;
+use bitacora_client::tools::{ResumableStream, StreamEvent, is_explicit_node_list};
 use bitacora_client::{Client, Error, Method, Request, Response};
 use bitacora_types::Key;
 
@@ -75,22 +75,33 @@ pub struct UndoArgs {
 pub struct DiscardArgs {
     /// The index of the last record to discard. `bitacora log --until 7d --limit 1` finds that of
     /// a time
-    #[arg(long, value_name = "INDEX")]
+    #[arg(long, value_name = "INDEX", value_parser = parse_last_index)]
     until: u64,
     #[command(flatten)]
     write: WriteArgs,
 }
 
+fn parse_last_index(text: &str) -> Result<u64, String> {
+    let find =
+        |_| format!("expected an index. Find it with: bitacora log --until {text} --limit 1");
+    text.parse().map_err(find)
+}
+
 /// Prints the log.
 pub async fn print_log(args: LogArgs) -> Result<Exit, CliError> {
+    let mut client = args.client.client()?;
     if args.follow && (args.from.is_some() || args.client.curl) {
         let request = args.request(args.since.as_ref()).query("from", args.from.as_ref());
-        return args.follow(request, None).await;
+        return args.follow(client, request, None).await;
+    }
+    // The node may be gone after the first page.
+    if args.follow && !is_explicit_node_list(client.urls()) {
+        client.discover_members().await;
     }
     let is_reverse = args.reverse || args.from.is_none();
     let mut pages = Pages {
         args: &args,
-        client: args.client.client()?,
+        client: client.clone(),
         is_reverse,
         since: args.since.clone(),
         from: args.from.clone(),
@@ -114,7 +125,9 @@ pub async fn print_log(args: LogArgs) -> Result<Exit, CliError> {
         return Ok(Exit::Ok);
     }
     if args.follow {
-        return args.follow(args.request(None), Some(pages.applied.map_or(0, |it| it + 1))).await;
+        return args
+            .follow(client, args.request(None), Some(pages.applied.map_or(0, |it| it + 1)))
+            .await;
     }
     if is_empty && args.limit > 0 {
         let hint = if args.key.is_some() { "; for several keys, use --prefix" } else { "" };
@@ -137,11 +150,17 @@ impl LogArgs {
             .query("until", self.until.as_ref())
     }
 
-    async fn follow(&self, request: Request, from: Option<u64>) -> Result<Exit, CliError> {
+    async fn follow(
+        &self,
+        client: Client,
+        request: Request,
+        from: Option<u64>,
+    ) -> Result<Exit, CliError> {
         let print = |StreamEvent { url, text }| {
             Ok(self.format_line(&text, &url)?.is_none_or(|text| output::print_line(&text)))
         };
-        self.client.follow_stream(request.query("follow", Some(true)), from, print).await
+        let lines = ResumableStream::new(client, request.query("follow", Some(true)), from);
+        self.client.follow_stream(lines, print).await
     }
 
     /// `None` for a bookmark.

@@ -105,11 +105,9 @@ impl ClientArgs {
     /// returns `false` if stdout accepts no more output.
     pub async fn follow_stream(
         &self,
-        request: Request,
-        from: Option<u64>,
+        mut lines: ResumableStream,
         mut on_event: impl FnMut(StreamEvent) -> Result<bool, Error>,
     ) -> Result<Exit, CliError> {
-        let mut lines = ResumableStream::new(self.client()?, request, from);
         if let Some(exit) = self.print_curl_if_requested(&lines.request())? {
             return Ok(exit);
         }

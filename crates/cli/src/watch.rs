@@ -1,7 +1,7 @@
 //! `bitacora watch` prints new changes of keys, `bitacora history` the old changes of one key.
 
 use bitacora_api::{History, Item, KeyChange, WatchEvent};
-use bitacora_client::tools::{StreamEvent, key_path};
+use bitacora_client::tools::{ResumableStream, StreamEvent, key_path};
 use bitacora_client::{Error, Method, Request};
 use bitacora_types::Key;
 
@@ -46,7 +46,8 @@ pub struct HistoryArgs {
 
 /// Prints changes as they are applied.
 pub async fn watch(args: WatchArgs) -> Result<Exit, CliError> {
-    args.client.follow_stream(args.request(), None, |line| args.print_event(line)).await
+    let lines = ResumableStream::new(args.client.client()?, args.request(), None);
+    args.client.follow_stream(lines, |line| args.print_event(line)).await
 }
 
 impl WatchArgs {
