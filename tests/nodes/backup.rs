@@ -425,6 +425,7 @@ fn try_partial_download(node: &Node, upto: usize) -> Option<(usize, Vec<u8>)> {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_backup_that_is_not_read_is_aborted_before_its_old_keys_exceed_the_budget() {
     let cluster = Cluster::start(1, &["--memory-max-bytes", "134217728"]);
     let node = &cluster.nodes[0];

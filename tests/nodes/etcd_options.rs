@@ -48,6 +48,7 @@ fn last_range(mut response: TxnResponse) -> RangeResponse {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_write_is_limited_by_what_it_returns_and_not_by_what_it_scans() {
     let cluster = Cluster::start_three();
     let follower = &cluster.nodes[cluster.followers()[0]];

@@ -41,6 +41,7 @@ fn write(node: &Node, key: &str, value: impl Into<Vec<u8>>) -> i64 {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_revision_of_any_size_comes_in_one_response_or_in_fragments() {
     let cluster = Cluster::start(1, &["--memory-max-bytes", "536870912"]);
     let node = &cluster.nodes[0];

@@ -562,6 +562,7 @@ fn canceling_many_calls_at_once_does_not_close_the_connection() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn hundreds_of_large_calls_on_one_connection_do_not_block_each_other() {
     let cluster = Cluster::start(1, &["--memory-max-bytes", "1677721600"]);
     let mut client = Client::connect(cluster.nodes[0].port);

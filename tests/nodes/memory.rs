@@ -101,6 +101,7 @@ fn read_response_heads(connection: &mut TcpStream, mut count: u32) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_burst_of_requests_with_large_responses_stays_within_the_limit() {
     let cluster = Cluster::start(3, &MEMORY);
     let node = &cluster.nodes[cluster.followers()[0]];
