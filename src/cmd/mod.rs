@@ -130,6 +130,9 @@ enum CliCommand {
     /// Afterwards no client can read or undo these records, or read the keys as they were before
     /// them. Current keys do not change. Needs the right admin.
     ///
+    /// A later record still shows the value that it has replaced. So to hide a secret, delete its
+    /// key and pass the index of that delete. The bytes may stay on disk: see SECURITY.md.
+    ///
     /// Example: bitacora discard --until 42
     Discard(log::DiscardArgs),
     /// Watch keys for changes

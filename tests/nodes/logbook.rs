@@ -259,6 +259,9 @@ fn discarded_records_are_gone_on_all_nodes_also_after_a_restart() {
     let token = create_token(node, "ana", r#""read":[""],"write":[""]"#);
     let kept = write(node, &put("/v1/kv/kept", "1"));
     let leaked = write(node, &put("/v1/kv/password", "hunter2".repeat(100)));
+    let copy = r#"{"then":[{"op":"get","key":"password"},{"key":"other","value":""}]}"#;
+    write(node, &post("/v1/txn", copy).header("Idempotency-Key", "read"));
+    assert!(node.send(&get("/v1/writes/read")).text().contains("hunter2"));
     let deleted = write(node, &delete("/v1/kv/password"));
     let restored = undo(deleted).header("Idempotency-Key", "once");
     let undone = write(node, &restored);
@@ -294,6 +297,7 @@ fn discarded_records_are_gone_on_all_nodes_also_after_a_restart() {
                 json!([later, log[0]["time_ms"]])
             );
         }
+        assert!(!node.send(&get("/v1/writes/read")).expect_status(200).text().contains("hunter2"));
         let old = json!({"key": "cGFzc3dvcmQ=", "revision": leaked}).to_string();
         node.send(&post("/v3/kv/range", old)).expect_status(400);
     };
@@ -314,4 +318,23 @@ fn discarded_records_are_gone_on_all_nodes_also_after_a_restart() {
     let last = write(node, &put("/v1/kv/other", ""));
     write(node, &delete(format!("/v1/log?until={last}")));
     eventually("the tables are removed", WAIT_TIMEOUT, || (history_bytes() < 1400.0).then_some(()));
+}
+
+#[test]
+fn the_journal_has_the_writes_that_were_discarded_at_once() {
+    let mut cluster = Cluster::unstarted(1, &[]);
+    let path = cluster.path().join("journal");
+    cluster.set_environment(&[("ARCHIVO_LOG", path.to_str().unwrap())]);
+    cluster.nodes[0].start();
+    cluster.wait_until_ready();
+    let node = &cluster.nodes[0];
+    for _ in 0..20 {
+        write(node, &put("/v1/kv/a", ""));
+        write(node, &delete(format!("/v1/log?until={}", write(node, &put("/v1/kv/b", "")))));
+    }
+    write(node, &put("/v1/kv/last", ""));
+    let text = eventually("the last line", WAIT_TIMEOUT, || {
+        std::fs::read_to_string(&path).ok().filter(|text| text.contains("last"))
+    });
+    assert_eq!(text.lines().filter(|line| line.contains("\"data\"")).count(), 41, "{text}");
 }

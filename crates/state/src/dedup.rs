@@ -145,6 +145,15 @@ impl DedupTable {
         }
     }
 
+    /// Evicts the results of the writes before the entry `end`. Only long outcomes have values.
+    pub(super) fn evict_results_before(&mut self, end: Index) {
+        for (owner, writes) in self.namespaces.clone() {
+            for index in writes.long_outcomes.range(..end) {
+                self.evict_details(owner, *index);
+            }
+        }
+    }
+
     /// WR3.
     fn next_to_evict(&self, now_unix_ms: u64) -> Option<(Owner, Index)> {
         let oldest = |(_, owner): &(u64, Owner)| {

@@ -8,6 +8,7 @@ use bitacora_types::{Index, IndexEntry, Key};
 use itertools::{Either, EitherOrBoth, Itertools};
 
 use crate::changes::{ChangeHistory, KeyChange, Sequence};
+use crate::command::Cutoff;
 use crate::command::txn::KeyRange;
 use crate::kv::StateView;
 use crate::record::HistoryItem;
@@ -112,6 +113,13 @@ impl StateView {
     #[must_use]
     pub fn without_history(mut self) -> Self {
         self.changes = ChangeHistory::new(self.frontier(), self.changes.changes_end);
+        self
+    }
+
+    /// The same view, which also reads the discarded records that are not pruned yet. Never for a client.
+    #[must_use]
+    pub fn with_discarded(mut self) -> Self {
+        self.discarded = Cutoff::default();
         self
     }
 

@@ -276,6 +276,7 @@ impl State {
                 // The record of this entry stays, and says who has discarded the others.
                 discarded.index = discarded.index.max(cutoff.index.min(source.index));
                 discarded.unix_ms = discarded.unix_ms.max(cutoff.unix_ms.min(source.wall_unix_ms));
+                self.current.writes.evict_results_before(discarded.index);
                 Outcome::Applied
             }
         })

@@ -51,7 +51,7 @@ async fn run_journal(store: Store, mut journal: Journal, tasks: Tasks) -> Result
     loop {
         let is_last_round = stop.is_requested();
         applied.mark_unchanged();
-        let view = store.inner.consensus.raft.view().blocking();
+        let view = store.inner.consensus.raft.view().blocking().with_discarded();
         journal = tasks.spawn_blocking("journal-write", move || journal.update(&view)).await?;
         if is_last_round {
             return Ok(());
