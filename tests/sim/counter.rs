@@ -81,6 +81,11 @@ impl CounterClient {
             .header("idempotency-key", format!("undo-{}", self.id))
             .body(Bytes::new())
             .unwrap();
+        if self.random.random() {
+            // As if its response were lost.
+            let node = self.random.random_range(0..self.clients.plan.nodes());
+            self.clients.send_once(node, undo.clone()).await;
+        }
         match self.clients.send_with_retry(&mut self.random, &undo).await {
             (200, _) => {
                 self.applied -= 1;

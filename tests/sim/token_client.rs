@@ -77,7 +77,7 @@ impl TokenClient {
     }
 
     async fn run_round(&mut self, name: &str, mut round: TokenRound) {
-        if self.random.random() {
+        if self.random.random_bool(0.75) {
             self.rotate(name, &mut round).await;
         }
         for _ in 0..self.random.random_range(1..=WRITES) {
@@ -130,7 +130,7 @@ impl TokenClient {
             return;
         };
         self.clients.net.count("tokens_rotated");
-        if self.random.random() {
+        if self.random.random_bool(0.25) {
             round.token = reply["token"].as_str().unwrap().to_owned();
         }
     }

@@ -65,7 +65,7 @@ impl Watcher {
                 10..20 => self.check_key_history(node).await,
                 20 => self.compact(node).await,
                 // Only in some runs, because the log of the others is replayed from its start.
-                21..24 if self.clients.plan.seed.is_multiple_of(4) => self.discard(node).await,
+                21..40 if self.clients.plan.seed.is_multiple_of(4) => self.discard(node).await,
                 _ => {}
             }
         }
