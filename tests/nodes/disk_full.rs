@@ -308,6 +308,8 @@ fn a_leader_refuses_writes_only_while_both_followers_are_low_on_space() {
     assert_eq!(refused.outcome(), "not_applied");
     assert_eq!(refused.field("low_space").as_array().unwrap().len(), 2, "{refused}");
     assert!(!is_low_on_space(node), "it is not its own disk");
+    let copy = post("/v1/txn", r#"{"then":[{"op":"update","key":"more","lease":"0"}]}"#);
+    node.send(&copy).expect_status(507);
     fixture.disks[followers[1]].remove_ballast();
     fixture.wait_for_event(leader, "majority_space_recovered");
     load.wait_for_acks(100);

@@ -7,7 +7,7 @@
 //! # Invariants
 //! - Writes are refused while less than the reserve is free. They are accepted again when one
 //!   log file more than the reserve is free, so that the node does not switch back and forth.
-//! - Between two checks, a leader admits only large writes that cannot reach the reserve, and one more.
+//! - Near the reserve, a leader paces large writes, so that at most about one of them takes from it.
 //! - Internal entries (votes, a new leader's first entry, memberships, writes
 //!   that were accepted before) are never refused: the reserve is for them.
 //! - Deletes may use the upper half of the reserve: with them a client frees space.
@@ -33,6 +33,8 @@ const RESERVE_SEGMENTS: u64 = 2;
 const SEGMENTS_FOR_SPARES: u64 = 16;
 /// A write takes space in the log and in a table, and a check may miss those that are in flight.
 const SPACE_PER_WRITTEN_BYTE: u64 = 4;
+/// So that writes do not stall just above the reserve.
+const ALLOWANCE_MIN_BYTES: u64 = 256 << 10;
 
 /// What a leader accepts, and which voters are low on space.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,8 +59,8 @@ pub(super) struct SpaceTracker {
     write_capacity: Mutex<WriteCapacity>,
     /// Bytes needed for the entries that were refused last; 0: entries were accepted since.
     pub(super) refused_bytes: AtomicU64,
-    /// Bytes of writes that may be admitted until the next check.
-    admissible_bytes: AtomicU64,
+    /// Bytes of writes that may be admitted until the next check. Later checks repay an overdraft.
+    admissible_bytes: Mutex<i64>,
 }
 
 impl SpaceTracker {
@@ -84,7 +86,7 @@ impl SpaceTracker {
                 low_space_voters: Arc::default(),
             }),
             refused_bytes: AtomicU64::new(0),
-            admissible_bytes: AtomicU64::new(u64::MAX),
+            admissible_bytes: Mutex::new(i64::MAX),
         }
     }
 
@@ -108,20 +110,25 @@ impl SpaceTracker {
         capacity: WriteCapacity,
         spare_bytes: u64,
     ) -> WriteCapacity {
-        let admissible_bytes = match capacity.level {
-            SpaceLevel::Enough => spare_bytes / SPACE_PER_WRITTEN_BYTE + 1,
+        let allowance = match capacity.level {
+            SpaceLevel::Enough => (spare_bytes / SPACE_PER_WRITTEN_BYTE).max(ALLOWANCE_MIN_BYTES),
             // They need not wait, because they are refused.
             SpaceLevel::Deletes | SpaceLevel::Reserve => u64::MAX,
         };
         let before = std::mem::replace(&mut *lock(&self.write_capacity), capacity);
-        self.admissible_bytes.store(admissible_bytes, Ordering::SeqCst);
+        let mut left = lock(&self.admissible_bytes);
+        *left = (*left).min(0).saturating_add_unsigned(allowance);
         before
     }
 
     /// False if the write must wait for the next check.
     pub(super) fn try_admit(&self, bytes: u64) -> bool {
-        let take = |left: u64| (left > 0).then(|| left.saturating_sub(bytes));
-        self.admissible_bytes.fetch_update(Ordering::SeqCst, Ordering::SeqCst, take).is_ok()
+        let mut left = lock(&self.admissible_bytes);
+        let is_admitted = *left > 0;
+        if is_admitted {
+            *left = left.saturating_sub_unsigned(bytes);
+        }
+        is_admitted
     }
 
     /// Checks the disk, and returns the previous and the new result. If the disk does not report
@@ -233,6 +240,17 @@ mod tests {
         assert_eq!(space.shortage_for_entry(1000), None, "it fits into a normal log file");
         assert_eq!(space.shortage_for_entry(4000), None);
         assert_eq!(space.shortage_for_entry(4500).unwrap().bytes_to_free(), 500);
+    }
+
+    #[test]
+    fn near_the_reserve_a_large_write_is_repaid_before_the_next_one() {
+        let (disk, log) = (Arc::new(MemDisk::new()), LogConfig::default());
+        let space = SpaceTracker::new(disk, PathBuf::new(), &log, DiskHealth::default());
+        let admitted_after_check = |spare_mib: u64| {
+            space.replace_write_capacity(space.write_capacity(), spare_mib << 20);
+            (0..100).filter(|_| space.try_admit(1 << 20)).count()
+        };
+        assert_eq!([40, 40, 0, 0, 0, 0, 0].map(admitted_after_check), [10, 10, 1, 0, 0, 0, 1]);
     }
 
     #[test]

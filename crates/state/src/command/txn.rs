@@ -71,13 +71,13 @@ impl Txn {
     /// How much space it may need.
     pub(super) fn growth(&self) -> StateGrowth {
         let growth = |op: &TxnOp| match op {
-            TxnOp::Put { lease: None, .. }
-            | TxnOp::Add { .. }
-            | TxnOp::Update { value: Some(_), .. } => StateGrowth::Permanent,
+            // An update without a value stores a copy of the old one.
+            TxnOp::Put { lease: None, .. } | TxnOp::Add { .. } | TxnOp::Update { .. } => {
+                StateGrowth::Permanent
+            }
             TxnOp::Put { value, .. } => StateGrowth::leased(value),
             TxnOp::Grant { .. } => StateGrowth::Leased,
-            TxnOp::Update { value: None, .. }
-            | TxnOp::Delete { .. }
+            TxnOp::Delete { .. }
             | TxnOp::Get { .. }
             | TxnOp::List { .. }
             | TxnOp::Scan { .. }
