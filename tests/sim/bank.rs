@@ -98,7 +98,10 @@ impl BankClient {
         }
         let listed =
             response["results"].as_array().and_then(|results| Some(balances(results.last()?)));
-        if response["succeeded"] != may_move || listed.as_deref() != Some(&self.balances[..]) {
+        // A discard has come between the transaction and its retry.
+        let is_evicted = response["results"][0]["evicted"] == true;
+        let is_right = is_evicted || listed.as_deref() == Some(&self.balances[..]);
+        if response["succeeded"] != may_move || !is_right {
             let message = format!("bank: {:?} and {may_move}, not {response}", self.balances);
             self.clients.violations.lock().unwrap().push(message);
         }

@@ -125,12 +125,12 @@ impl Watcher {
         let (index, key) = (line["index"].as_u64().unwrap(), key(&line["changes"][0]));
         let request = Request::delete(format!("/v1/log?until={index}")).body(Bytes::new());
         let response = self.send_once(node, request.unwrap()).await;
-        if response.is_none_or(|response| response.status != 200) {
-            return;
-        }
+        let Some(response) = response.filter(|response| response.status == 200) else { return };
+        // A read at an index needs no barrier.
+        let applied = response.headers["bitacora-index"].to_str().unwrap();
         self.clients.net.count("discards");
         let history = format!("/v1/history/{key}?before={}", index + 1);
-        for target in [history, format!("/v1/kv/{key}?at={}", index - 1)] {
+        for target in [history, format!("/v1/kv/{key}?at={}&min_index={applied}", index - 1)] {
             let node = self.random.random_range(0..self.clients.plan.nodes());
             let Some(response) = self.get(node, &target).await else { continue };
             let is_empty = response.body.starts_with(br#"{"changes":[]"#);

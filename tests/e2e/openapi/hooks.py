@@ -22,6 +22,8 @@ RULES = [
     "gives the current keys, so it needs no from=",
     "must be from 1s to 365 days",
     "is in the future",
+    # The name of a token or a certificate, or one of two fixed names.
+    "author: ",
     # The name of a lock is a part of keys.
     "a key may have at most 4096 bytes",
     # schemathesis sends the name of the parameter instead of a value.
