@@ -39,9 +39,9 @@ pub async fn run(clients: ClientContext) {
             .header("idempotency-key", format!("{PREFIX}{}", written.len()));
         let (status, body) =
             clients.send_with_retry(&mut random, &request.body(body.into()).unwrap()).await;
-        if body["succeeded"] != true
-            || current.get(&other).is_some_and(|it| !body.to_string().contains(it))
-        {
+        // A discard evicts the results.
+        let expected = current.get(&other).filter(|_| body["results"][0]["evicted"] != true);
+        if body["succeeded"] != true || expected.is_some_and(|it| !body.to_string().contains(it)) {
             return report(format!("documents: the write of {key} got {status} {body}"));
         }
         current.insert(key.clone(), value.clone());
