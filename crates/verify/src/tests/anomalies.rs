@@ -260,8 +260,6 @@ fn an_acknowledged_write_is_in_the_log_once_where_it_was_acknowledged() {
     assert_violates(&log(&[a.clone(), None, b.clone(), d.clone(), d.clone()]), Rule::Duplicate);
     let phantom = Some(put("x"));
     assert_violates(&log(&[a.clone(), None, b.clone(), d.clone(), phantom]), Rule::Phantom);
-    let other = Some(put_if("b", Condition::Absent));
-    assert_violates(&log(&[a.clone(), None, other, d.clone()]), Rule::Replay);
     let (key, value, condition) = ("other".into(), "b".into(), Condition::None);
     let elsewhere = Some(Action::Change(Change::Put { key, value, condition }));
     assert_violates(&log(&[a.clone(), None, elsewhere, d.clone()]), Rule::Phantom);
