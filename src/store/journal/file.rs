@@ -157,8 +157,7 @@ fn repair(file: &dyn DiskFile) -> io::Result<(u64, Index)> {
         match line::index_after_line(line) {
             Some(index) => next = index,
             None if line_end <= synced => {}
-            // After a power loss, a sector has zeros or other binary data.
-            None if line.contains(&0) || str::from_utf8(line).is_err() => break,
+            None if is_torn(line) => break,
             None => continue,
         }
         end = line_end;
@@ -170,6 +169,13 @@ fn repair(file: &dyn DiskFile) -> io::Result<(u64, Index)> {
     file.write_all_at(kept, start)?;
     file.sync_data()?;
     Ok((end, next))
+}
+
+/// Whether a power loss may have left this invalid line. A sector then has zeros or random bytes,
+/// and a few random bytes can be text.
+fn is_torn(line: &[u8]) -> bool {
+    let is_part_of_record = line.starts_with(b"{") || line.ends_with(b"}\n");
+    is_part_of_record || line.contains(&0) || str::from_utf8(line).is_err()
 }
 
 /// Reads the end of the file, far enough back to have a valid line before the offset `synced`.
@@ -232,6 +238,19 @@ mod tests {
         disk.put(Path::new(PATH), &edited);
         assert_eq!(open(&disk, "a", "c").unwrap().next_index().get(), 3);
         assert_eq!(disk.file_content(Path::new(PATH)).unwrap(), edited);
+    }
+
+    #[test]
+    fn a_line_that_a_power_loss_has_garbled_with_text_is_written_again() {
+        let record = line(2, 1);
+        let (head, tail) = (&record[..record.len() - 4], &record[4..]);
+        for torn in [[b"x7!k", tail], [b"x\n!k", tail], [head, b"x7!\n"]] {
+            let disk = MemDisk::new();
+            drop(open(&disk, "a", "c").unwrap());
+            disk.put(Path::new(PATH), &[line(1, 1), torn.concat(), line(3, 1)].concat());
+            assert_eq!(open(&disk, "a", "c").unwrap().next_index().get(), 2);
+            assert_eq!(disk.file_content(Path::new(PATH)).unwrap(), line(1, 1));
+        }
     }
 
     #[test]
