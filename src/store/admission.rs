@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bitacora_admission::{WORK_UNITS_MAX, WorkPermit};
-use bitacora_state::command::{Command, Principal, StateGrowth};
+use bitacora_state::command::{Command, Principal};
 use bitacora_state::{BYTES_PER_COST_UNIT, Owner, StateView};
 use bitacora_tasks::OnError;
 use tokio::time::{Instant, timeout_at};
@@ -20,6 +20,8 @@ use super::{Store, StoreError, WriteOptions};
 /// refused. Half of what the log's queue holds.
 const DISK_BACKLOG_MAX: u64 = 8192;
 const DISKS_BEHIND: &str = "its disk, or those of a majority, cannot keep up";
+/// The reserve of a disk has room for smaller writes.
+const PACED_MIN_BYTES: u64 = 4 << 10;
 /// Maximum time for which an abandoned write counts.
 const ABANDONED_MAX: Duration = Duration::from_mins(1);
 
@@ -86,9 +88,9 @@ impl Store {
             }
             cost = current;
         };
-        // The first unit is for the key. The reserve has room for small writes.
-        if cost > 1 && command.growth() != StateGrowth::None {
-            let paced = self.inner.consensus.disks.pace_write((cost - 1) * BYTES_PER_COST_UNIT);
+        let bytes = self.with_state(|state| state.written_bytes(command));
+        if bytes >= PACED_MIN_BYTES {
+            let paced = self.inner.consensus.disks.pace_write(bytes);
             let paced = Box::pin(timeout_at(deadline, paced)).await;
             paced.map_err(|_| StoreError::Overloaded {
                 what: "its disk, or those of a majority, are almost full",

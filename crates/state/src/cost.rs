@@ -12,6 +12,8 @@ use crate::values::INLINE_VALUE_MAX_BYTES;
 pub const BYTES_PER_COST_UNIT: u64 = 4 << 10;
 /// The minimum cost of a range. Entries that are not applied yet may add keys to it.
 const RANGE_COST_MIN: u64 = 16;
+/// Space of a condition or an operation on disk, besides its keys and its value.
+const ELEMENT_BYTES: usize = 64;
 
 /// Comparing a large value costs this much, and one more for each KiB, because it may be on disk.
 const LARGE_COMPARISON_COST: u64 = 64;
@@ -43,6 +45,39 @@ impl StateView {
             _ => {}
         }
         estimate.units.clamp(1, max.max(1))
+    }
+
+    /// About how many bytes a command writes to disk: its entry, and the values that it copies.
+    /// Keys that it only reads, or deletes as a range, do not count.
+    pub fn written_bytes(&self, command: &Command) -> u64 {
+        match command.without_write_id() {
+            Command::Txn(txn) => self.txn_written_bytes(txn) as u64,
+            Command::Put { key, value, .. } => pair_bytes(key, value.stored_bytes().len()) as u64,
+            _ => 0,
+        }
+    }
+
+    fn txn_written_bytes(&self, txn: &Txn) -> usize {
+        let condition = |condition: &Condition| match &condition.operand {
+            Operand::Value(value) => range_bytes(&condition.keys) + value.stored_bytes().len(),
+            _ => range_bytes(&condition.keys),
+        };
+        let op = |op: &TxnOp| match op {
+            TxnOp::Put { key, value, .. } | TxnOp::Update { key, value: Some(value), .. } => {
+                pair_bytes(key, value.stored_bytes().len())
+            }
+            TxnOp::Update { key, value: None, .. } => {
+                pair_bytes(key, self.get(key).map_or(0, IndexEntry::stored_len))
+            }
+            TxnOp::Add { key, .. } | TxnOp::Get { key } => pair_bytes(key, 0),
+            TxnOp::Delete { keys } | TxnOp::List { keys, .. } | TxnOp::Scan { keys } => {
+                range_bytes(keys)
+            }
+            TxnOp::Grant { .. } | TxnOp::Revoke { .. } | TxnOp::Compact { .. } => ELEMENT_BYTES,
+            TxnOp::Txn(txn) | TxnOp::Branch(txn) => ELEMENT_BYTES + self.txn_written_bytes(txn),
+        };
+        let ops = txn.then.iter().chain(&txn.otherwise).map(op);
+        txn.conditions.iter().map(condition).chain(ops).sum()
     }
 
     /// Whether a command would add nothing to the index: each value that it sets replaces one that
@@ -125,6 +160,14 @@ impl Estimate<'_> {
     fn add(&mut self, units: u64) {
         self.units = self.units.saturating_add(units);
     }
+}
+
+fn pair_bytes(key: &Key, value_bytes: usize) -> usize {
+    ELEMENT_BYTES + key.as_bytes().len() + value_bytes
+}
+
+fn range_bytes(keys: &KeyRange) -> usize {
+    ELEMENT_BYTES + keys.start.len() + keys.end.as_ref().map_or(0, Vec::len)
 }
 
 const fn key_cost(bytes: usize) -> u64 {

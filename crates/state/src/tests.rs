@@ -16,7 +16,7 @@ use proptest::sample::{Index as Any, select};
 
 use super::*;
 use crate::command::txn::{
-    Condition, Field, KeyRange, Operand, Relation, TxnError, TxnOp, TxnOpResult, TxnResult,
+    Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnOp, TxnOpResult, TxnResult,
 };
 use crate::command::{
     Denied, Format, NewToken, Principal, TokenChange, TokenExpiry, TokenOutcome, UnsupportedFormat,
@@ -1313,4 +1313,24 @@ proptest! {
         let with_head = [&b"BITACKPT\x0a\x00"[..], &bytes].concat();
         prop_assert!(snapshot::decode(&*with_head, in_turn).is_err());
     }
+}
+
+#[test]
+fn written_bytes_count_operands_and_copies_but_not_reads() {
+    let large = "x".repeat(100_000);
+    let puts =
+        (0..1000).map(|number| put(&format!("k{number}"), &large[..200], Precondition::None));
+    let (state, _) =
+        run(&puts.chain([put("large", &large, Precondition::None)]).collect::<Vec<_>>());
+    let written = |txn| state.current().written_bytes(&Command::Txn(txn));
+    let compare = |keys, text| {
+        let operand = Operand::Value(value(text));
+        let conditions = vec![Condition { keys, relation: Relation::Less, operand }];
+        Txn { conditions, ..Txn::default() }
+    };
+    assert!(written(compare(KeyRange::all(), "x")) < 100);
+    assert!(written(vec![TxnOp::List { keys: KeyRange::all(), limit: 2000 }].into()) < 100);
+    assert!(written(compare(KeyRange::from(&key("k0")), &large)) > 100_000);
+    let copy = TxnOp::Update { key: key("large"), value: None, lease: None };
+    assert!(written(vec![copy].into()) > 100_000);
 }
