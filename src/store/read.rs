@@ -444,7 +444,8 @@ impl Store {
         let index = last.next();
         let find = move |store: &Self| match store.view().record_unix_ms(index) {
             Ok(found) => found.unwrap_or_else(|| store.wall_unix_ms()),
-            // The time is only a hint for readers, and other nodes may still have these records.
+            // The time is only a hint for readers. A record that is pruned or damaged here must not
+            // prevent the discard on other nodes.
             Err(_) => 0,
         };
         Ok(Cutoff { index, unix_ms: self.run_blocking(budget, deadline, find).await? })

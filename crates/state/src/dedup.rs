@@ -145,7 +145,8 @@ impl DedupTable {
         }
     }
 
-    /// Evicts the results of the writes before the entry `end`. Only long outcomes have values.
+    /// Evicts the long outcomes of the writes before the entry `end`. A short one has no value,
+    /// except the number of a single `add`, which a retry needs.
     pub(super) fn evict_results_before(&mut self, end: Index) {
         for (owner, writes) in self.namespaces.clone() {
             for index in writes.long_outcomes.range(..end) {
