@@ -92,11 +92,7 @@ impl StateView {
             return None;
         }
         if token == TokenId::CERTIFICATE {
-            let needs_admin = matches!(
-                command.without_write_id(),
-                Command::Upgrade { .. } | Command::Token(_) | Command::Discard(_)
-            );
-            return needs_admin.then_some(Denied::NotAdmin);
+            return command.needs_admin().then_some(Denied::NotAdmin);
         }
         let Some(token) = self.token(token) else { return Some(Denied::ExpiredOrRevoked) };
         if token.rights.admin {

@@ -62,6 +62,14 @@ impl Command {
         if rights.admin { None } else { Authorizer(rights).check_command(self).err() }
     }
 
+    /// Whether rights to keys never allow the command. A new command needs `admin` by default.
+    pub(crate) fn needs_admin(&self) -> bool {
+        !matches!(
+            self.without_write_id(),
+            Self::Put { .. } | Self::Delete { .. } | Self::Txn(_) | Self::Cancel { .. }
+        )
+    }
+
     /// The leases that the command may revoke, or attach a key to.
     pub fn used_leases(&self) -> BTreeSet<LeaseId> {
         let mut leases = BTreeSet::new();
@@ -123,10 +131,7 @@ impl Authorizer<'_> {
             }
             Command::Txn(txn) => self.check_txn(txn),
             Command::Cancel { .. } => self.check_any_write(),
-            Command::Idempotent { .. }
-            | Command::Upgrade { .. }
-            | Command::Token(_)
-            | Command::Discard(_) => Err(Denied::NotAdmin),
+            _ => Err(Denied::NotAdmin),
         }
     }
 
