@@ -10,9 +10,12 @@
 //!   the attempt ends, and openraft starts the next one with the newest snapshot.
 //! - While a snapshot is being sent, the log keeps the entries after it (`disk_space`).
 
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
-use bitacora_peer::{PeerError, Rpc};
+use bitacora_peer::{BoxFuture, PeerError, Rpc};
+use bitacora_tasks::{TaskFailure, Tasks};
 use bitacora_telemetry::Span;
 use bytes::Bytes;
 
@@ -33,6 +36,36 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest pause between two messages without progress.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
+/// Reads the next chunk while the previous one is in transit.
+struct ChunkReader<'a> {
+    tasks: &'a Tasks,
+    files: Arc<bitacora_storage::Snapshot>,
+    next_offset: u64,
+    next: BoxFuture<Result<io::Result<Bytes>, TaskFailure>>,
+}
+
+impl<'a> ChunkReader<'a> {
+    fn start(tasks: &'a Tasks, files: Arc<bitacora_storage::Snapshot>, offset: u64) -> Self {
+        let source = Arc::clone(&files);
+        let read = move || source.read_stream(offset, CHUNK_BYTES);
+        let next = Box::pin(tasks.spawn_blocking("snapshot-read", read));
+        Self { tasks, files, next_offset: offset, next }
+    }
+
+    async fn read(&mut self, offset: u64) -> Result<Bytes, PeerError> {
+        if offset != self.next_offset {
+            self.seek(offset);
+        }
+        let bytes = (&mut self.next).await.map_err(broken_rpc_error)?.map_err(broken_rpc_error)?;
+        self.seek(offset + bytes.len() as u64);
+        Ok(bytes)
+    }
+
+    fn seek(&mut self, offset: u64) {
+        *self = Self::start(self.tasks, Arc::clone(&self.files), offset);
+    }
+}
+
 impl PeerClient {
     /// Sends a snapshot and waits until it is installed. Returns the receiver's vote. Cancel-safe:
     /// the next attempt continues where this one ended.
@@ -44,18 +77,12 @@ impl PeerClient {
     ) -> Result<Vote, PeerError> {
         let (meta, file) = (snapshot.meta, snapshot.snapshot.files);
         let (shared, total, fingerprint) = (&self.shared, file.stream_bytes(), file.fingerprint());
-        let (clock, tasks) = (&shared.context.os.clock, &shared.context.tasks);
+        let clock = &shared.context.os.clock;
         // `length` is that of the last chunk with bytes, which a probe may acknowledge.
         let (mut offset, mut length, mut is_probe) = (0, 0, true);
         let (mut has_responded, mut restarts, mut pause) = (false, 0, POLL_INTERVAL);
         let (mut pacing, mut progressed) = (SnapshotPacing::default(), clock.monotonic());
-        let read = |offset| {
-            let file = file.clone();
-            let read = move || file.read_stream(offset, CHUNK_BYTES);
-            (offset, tasks.spawn_blocking("snapshot-read", read))
-        };
-        // The next chunk is read while this one is in transit.
-        let mut ahead = read(0);
+        let mut chunks = ChunkReader::start(&shared.context.tasks, file, 0);
         let upto = meta.last_log_id.map(|id| position(id).index);
         loop {
             if !shared.context.divergence.may_send_snapshot(upto) {
@@ -63,10 +90,8 @@ impl PeerClient {
             }
             let mut bytes = Bytes::new();
             if !is_probe {
-                let (_, part) = if ahead.0 == offset { ahead } else { read(offset) };
-                bytes = part.await.map_err(broken_rpc_error)?.map_err(broken_rpc_error)?;
+                bytes = chunks.read(offset).await?;
                 length = bytes.len() as u64;
-                ahead = read(offset + length);
             }
             let chunk =
                 SnapshotChunk { vote, meta: meta.clone(), offset, total, fingerprint, bytes };
@@ -124,13 +149,13 @@ fn is_permanent(error: &PeerError) -> bool {
 #[cfg(test)]
 mod tests {
     use std::path::Path;
-    use std::sync::{Arc, Mutex};
+    use std::sync::Mutex;
 
     use bitacora_os::Os;
     use bitacora_os::clock::Clock;
     use bitacora_os::fake::MemDisk;
     use bitacora_peer::envelope::{self, NodeIdentity};
-    use bitacora_peer::{BoxFuture, Message, Transport};
+    use bitacora_peer::{Message, Transport};
     use bitacora_state::State;
     use bitacora_state::command::{Command, Precondition, Proposal};
     use bitacora_types::{ClusterId, Index, Key, NodeUrl, Position, RaftId, Term, Value};
