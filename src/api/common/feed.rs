@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
-use bitacora_admission::Budget;
+use bitacora_admission::{Budget, Permit};
 use bitacora_os::lock;
 use bitacora_state::HistoryItem;
 use bitacora_tasks::StopToken;
@@ -160,7 +160,8 @@ pub(crate) fn hold_changes(
     budget: &Budget,
     changes: &[KeyChange],
 ) -> impl FnOnce(Chunks) -> Chunks + use<> {
-    hold(budget, changes.iter().map(KeyChange::memory_len).sum(), changes.iter())
+    let bytes: usize = changes.iter().map(KeyChange::memory_len).sum();
+    hold(budget.overdraw(bytes + loaded_bytes(changes.iter())))
 }
 
 /// Like [`hold_changes`], for records.
@@ -168,23 +169,22 @@ pub(crate) fn hold_items(
     budget: &Budget,
     items: &[HistoryItem],
 ) -> impl FnOnce(Chunks) -> Chunks + use<> {
-    let bytes = items.iter().map(HistoryItem::memory_len).sum();
-    hold(budget, bytes, items.iter().filter_map(HistoryItem::as_change))
+    let bytes: usize = items.iter().map(HistoryItem::memory_len).sum();
+    hold(budget.overdraw(bytes + loaded_bytes(items.iter().filter_map(HistoryItem::as_change))))
 }
 
-fn hold<'a>(
-    budget: &Budget,
-    bytes: usize,
-    changes: impl Iterator<Item = &'a KeyChange>,
-) -> Box<dyn FnOnce(Chunks) -> Chunks + Send> {
+/// The most memory that values from disk take at a time.
+fn loaded_bytes<'a>(changes: impl Iterator<Item = &'a KeyChange>) -> usize {
     let values = changes.flat_map(KeyChange::entries).filter(|it| it.reference().is_some());
-    let loaded = values.map(IndexEntry::stored_len).sum::<usize>().min(LOADED_MAX_BYTES);
-    let permit = budget.overdraw(bytes + loaded);
-    Box::new(move |chunks| {
+    values.map(IndexEntry::stored_len).sum::<usize>().min(LOADED_MAX_BYTES)
+}
+
+fn hold(permit: Permit) -> impl FnOnce(Chunks) -> Chunks {
+    move |chunks| {
         Box::pin(chunks.inspect(move |_| {
             let _permit = &permit;
         }))
-    })
+    }
 }
 
 /// Waits until this node's data is older than `max`, for a client that waits for changes.
