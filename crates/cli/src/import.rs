@@ -138,7 +138,7 @@ fn describe((key, record): &Change) -> String {
 fn preview(value: &Value) -> String {
     match str::from_utf8(value.as_bytes()) {
         Ok(text) => escape_and_truncate(text, 60),
-        Err(_) => format!("({} bytes, not text)", value.as_bytes().len()),
+        Err(_) => output::describe_binary(value.as_bytes().len()),
     }
 }
 

@@ -387,7 +387,7 @@ pub fn format_key(item: &Item, max: usize) -> String {
 pub fn format_value(text: Option<&str>, base64: Option<&str>, max: usize) -> String {
     match (text, base64) {
         (Some(text), _) => escape_and_truncate(text, max),
-        (None, Some(base64)) => format!("({} bytes, not text)", decoded_length(base64)),
+        (None, Some(base64)) => output::describe_binary(decoded_length(base64)),
         (None, None) => "-".to_owned(),
     }
 }

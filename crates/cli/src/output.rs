@@ -107,6 +107,11 @@ fn table_line<'a>(cells: impl Iterator<Item = &'a str>, widths: &[usize]) -> Str
     padded.join("  ").trim_end().to_owned()
 }
 
+/// What is shown instead of a value that is not UTF-8.
+pub fn describe_binary(bytes: usize) -> String {
+    format!("({bytes} bytes, not text)")
+}
+
 /// Escapes control characters and cuts the text after `max` characters.
 pub fn escape_and_truncate(text: &str, max: usize) -> String {
     let mut out = String::new();
