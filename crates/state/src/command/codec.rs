@@ -65,6 +65,8 @@ pub enum DecodeError {
     Unknown { what: &'static str, found: u8 },
     #[error("the proposal contains an invalid lease")]
     InvalidLease,
+    #[error("the proposal contains an index that is marked as absent")]
+    InvalidIndex,
     #[error("a transaction has more than {} others inside each other", super::txn::NESTING_MAX)]
     TooDeep,
     #[error("{found} bytes are too few for {count} conditions or operations")]

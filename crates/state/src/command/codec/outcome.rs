@@ -199,9 +199,11 @@ impl Decoder<'_> {
     }
 
     pub(super) fn index(&mut self) -> Result<Option<Index>, DecodeError> {
-        let exists = self.flag("index")?;
-        let index = Index::new(self.u64("index")?);
-        Ok(exists.then_some(index))
+        match (self.flag("index")?, self.u64("index")?) {
+            (true, index) => Ok(Some(Index::new(index))),
+            (false, 0) => Ok(None),
+            (false, _) => Err(DecodeError::InvalidIndex),
+        }
     }
 
     fn txn_error(&mut self) -> Result<TxnError, DecodeError> {
