@@ -592,6 +592,28 @@ fn unresponsive_dns_delays_neither_a_subcommand_nor_shutdown() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_stale_dns_answer_does_not_cut_off_a_follower() {
+    let mut cluster = Cluster::unstarted(2, &STABLE_TIMEOUTS);
+    let hosts = cluster.path().join("hosts");
+    std::fs::write(&hosts, "127.0.0.1 moved\n").unwrap();
+    let peers =
+        format!("node1={},node2=http://moved:{}", cluster.nodes[0].url(), cluster.nodes[1].port);
+    let script = "mount --bind hosts /etc/hosts && exec \"$@\"";
+    for node in &mut cluster.nodes {
+        node.set_flag("--peers", &peers);
+        node.start_with_wrapper(&["unshare", "--mount", "sh", "-c", script, "sh"]);
+    }
+    cluster.wait_until_ready();
+    cluster.nodes[0].shell("bitacora cluster transfer node1", 0);
+    // Nothing listens there. The leader looks the name up every 5 s.
+    std::fs::write(&hosts, "127.0.0.2 moved\n").unwrap();
+    support::consistently("the follower stores writes", Duration::from_secs(12), || {
+        cluster.nodes[0].send(&support::http::put("/v1/kv/key", "value")).status == 200
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
 fn up_starts_its_nodes_as_the_first_process_of_a_container() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
     let mut up = command("unshare");

@@ -11,9 +11,9 @@ use bytes::Bytes;
 use reqwest::header::{AUTHORIZATION, HeaderMap};
 use reqwest::{Client, Method};
 
-use super::PeerError;
 use super::resolver::Resolver;
 use super::scheme::{Scheme, SchemeSelector, connect_error, request_error};
+use super::{PeerError, Rpc};
 
 /// How long an idle connection is used again: longer than any heartbeat interval, but shorter than
 /// the time after which the other node closes it. No request is sent over a connection that is
@@ -101,6 +101,12 @@ impl Pool {
             if error.is_connect() { connect_error(&error) } else { request_error(&error) }
         };
         let mut response = request.send().await.map_err(failed)?;
+        if response.status().is_success()
+            && names_receiver(&path_and_query)
+            && let Some(address) = response.remote_addr()
+        {
+            self.resolver.confirm(to.host(), address.ip());
+        }
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(failed)? {
             if body.len().saturating_add(chunk.len()) > self.limits.response_max_bytes {
@@ -145,6 +151,11 @@ impl Pool {
         };
         builder.tls_backend_preconfigured(keyring.current_tls().peer_client_config()).build()
     }
+}
+
+/// Whether a request has an envelope, so that any other node would refuse it.
+fn names_receiver(path: &str) -> bool {
+    Rpc::ALL.iter().any(|rpc| *rpc != Rpc::Control && rpc.path() == path)
 }
 
 fn error_code(response: &Result<HttpResponse, PeerError>) -> Option<&str> {

@@ -4,6 +4,8 @@
 //! - Once a name has been resolved, a DNS that fails or hangs delays a connection by at most
 //!   `FRESH_WAIT`. So an election needs no DNS.
 //! - A name has at most one lookup at a time: each one occupies a thread.
+//! - DNS never replaces an address at which the node responds. After a pod has moved, the caches of
+//!   different DNS servers return its old and its new address in turn.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,6 +27,8 @@ use super::BoxFuture;
 const FRESH_WAIT: Duration = Duration::from_millis(50);
 /// How often the names of members are looked up.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a response confirms an address: many heartbeats, but less than a move of a node.
+const CONFIRMED_FOR: Duration = Duration::from_secs(2);
 /// How glibc, musl and macOS say that a name does not exist. The error has no code.
 const NO_SUCH_NAME: [&str; 2] = ["not known", "does not resolve"];
 
@@ -46,6 +50,18 @@ struct Host {
     /// Runs on a blocking thread once it was polled. Whoever comes next takes its result.
     lookup: Option<Shared<BoxFuture<Addresses>>>,
     started: Instant,
+    /// Where and when the node last responded.
+    confirmed: Option<(IpAddr, Instant)>,
+}
+
+impl Host {
+    fn new() -> Self {
+        Self { addresses: Vec::new(), lookup: None, started: Instant::now(), confirmed: None }
+    }
+
+    fn confirmed_address(&self) -> Option<IpAddr> {
+        self.confirmed.filter(|(_, at)| at.elapsed() < CONFIRMED_FOR).map(|(address, _)| address)
+    }
 }
 
 impl Default for Resolver {
@@ -81,12 +97,25 @@ impl Resolver {
         names().for_each(|name| self.with_lookup(name, REFRESH_INTERVAL, |_| ()));
     }
 
+    /// Records that the node with this host name, and no other, has responded at `address`.
+    pub(super) fn confirm(&self, name: &str, address: IpAddr) {
+        let mut hosts = lock(&self.0.hosts);
+        let Some(host) = hosts.get_mut(name) else { return };
+        host.confirmed = Some((address, Instant::now()));
+        if !host.addresses.contains(&address) {
+            self.set_addresses(host, vec![address]);
+        }
+    }
+
     /// The addresses of a host, in the order in which they are tried.
     pub(super) async fn addresses(&self, name: &str) -> Addresses {
         if name == "localhost" {
             return Ok(LOCALHOST.map(|it| it.ip()).into());
         }
         if let Ok(address) = name.parse() {
+            return Ok(vec![address]);
+        }
+        if let Some(address) = lock(&self.0.hosts).get(name).and_then(Host::confirmed_address) {
             return Ok(vec![address]);
         }
         let inspect = |host: &Host| (host.lookup.clone(), host.addresses.clone(), host.started);
@@ -108,8 +137,7 @@ impl Resolver {
     fn with_lookup<T>(&self, name: &str, age_min: Duration, then: impl FnOnce(&Host) -> T) -> T {
         let mut hosts = lock(&self.0.hosts);
         let is_new = !hosts.contains_key(name);
-        let new = || Host { addresses: Vec::new(), lookup: None, started: Instant::now() };
-        let host = hosts.entry(name.to_owned()).or_insert_with(new);
+        let host = hosts.entry(name.to_owned()).or_insert_with(Host::new);
         self.take_result(host);
         if host.lookup.is_none() && (is_new || host.started.elapsed() >= age_min) {
             let lookup = (self.0.look_up)(name.to_owned()).shared();
@@ -123,6 +151,12 @@ impl Resolver {
         let Some(result) = host.lookup.clone().and_then(FutureExt::now_or_never) else { return };
         host.lookup = None;
         let Ok(addresses) = result else { return };
+        if host.confirmed_address().is_none_or(|confirmed| addresses.contains(&confirmed)) {
+            self.set_addresses(host, addresses);
+        }
+    }
+
+    fn set_addresses(&self, host: &mut Host, addresses: Vec<IpAddr>) {
         if host.addresses.iter().any(|old| !addresses.contains(old)) {
             self.0.version.fetch_add(1, Ordering::Relaxed);
         }
@@ -198,6 +232,23 @@ mod tests {
             assert_eq!(resolver.addresses("node2").await.unwrap(), ip(address));
             assert_eq!(resolver.version(), version);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_address_is_replaced_only_when_its_node_stops_responding() {
+        let (resolver, dns) = start(Duration::from_millis(1));
+        let address = resolver.addresses("node2").await.unwrap()[0];
+        lock(&dns).address = Some(2);
+        for _ in 0..3 * REFRESH_INTERVAL.as_secs() {
+            resolver.confirm("node2", address);
+            resolver.refresh(&["http://node2:5000".parse().unwrap()]);
+            tokio::time::advance(Duration::from_secs(1)).await;
+            assert_eq!(resolver.addresses("node2").await.unwrap(), ip(1));
+        }
+        assert_eq!(resolver.version(), 0);
+        tokio::time::advance(CONFIRMED_FOR).await;
+        assert_eq!(resolver.addresses("node2").await.unwrap(), ip(2));
+        assert_eq!(resolver.version(), 1);
     }
 
     #[tokio::test(start_paused = true)]
