@@ -22,12 +22,15 @@ OBJECTS, OBJECTS_PER_STEP = 2000, 250
 IMAGE = {"repository": "bitacora", "tag": "dev", "digest": ""}
 # Small enough for three machines that share one host.
 RESOURCES = {"requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"memory": "512Mi"}}
-# Prints the number of each write, and whether it was acknowledged.
+# Prints the number of each write, and whether it was acknowledged. Each has its own source port:
+# conntrack keeps a connection to a dead machine for minutes, and would send a new connection from
+# the same port to the same dead pod.
 WRITER = """
 n=0
 while true; do
   n=$((n + 1))
   if curl -sSfk -m 10 -o /dev/null -X PUT -d "$n" --oauth2-bearer "$TOKEN" \\
+    --local-port $((1024 + n)) \\
     "https://$BITACORA_SERVICE_HOST:5000/v1/kv/w/$n" 2>/tmp/error
   then echo "ok $n"; else echo "failed $n $(date +%T) $(head -n 1 /tmp/error)"; fi
   sleep 0.1
