@@ -79,18 +79,19 @@ impl Store {
         let deadline = now + deadline.saturating_duration_since(now) / 2;
         let estimate = |state: &StateView| write_cost(state, principal.as_ref(), command);
         let mut cost = self.inner.consensus.raft.with_state(estimate);
-        let permit = loop {
+        let (permit, bytes) = loop {
             let permit = budget.acquire_work(cost, deadline).await?;
             // The writes before it may have filled its ranges.
-            let current = self.inner.consensus.raft.with_state(estimate);
+            let (current, bytes) =
+                self.with_state(|state| (estimate(state), state.written_bytes(command)));
             if current <= cost.saturating_mul(2) {
-                break permit;
+                break (permit, bytes);
             }
             cost = current;
         };
-        let bytes = self.with_state(|state| state.written_bytes(command));
+        let check_capacity = || self.check_capacity(principal.as_ref(), command);
         if bytes >= PACED_MIN_BYTES {
-            let paced = self.inner.consensus.disks.pace_write(bytes);
+            let paced = self.inner.consensus.disks.pace_write(bytes, || check_capacity().is_err());
             let paced = Box::pin(timeout_at(deadline, paced)).await;
             paced.map_err(|_| StoreError::Overloaded {
                 what: "its disk, or those of a majority, are almost full",
@@ -106,6 +107,7 @@ impl Store {
         if self.inner.refuses_writes.load(Ordering::Relaxed) {
             return Err(StoreError::ShuttingDown);
         }
+        check_capacity()?;
         Ok(InFlight { store: self, permit: Some(permit) })
     }
 

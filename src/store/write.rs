@@ -132,10 +132,6 @@ impl Store {
             self.preload(command, options).await?;
         }
         let admitted = self.admit(command, options).await?;
-        if let Err(full) = self.check_capacity(options.principal.as_ref(), command) {
-            admitted.finish();
-            return Err(full);
-        }
         let cancels = matches!(command, Command::Cancel { .. });
         let proposal = self.build_proposal(options.principal.clone(), command.clone());
         // The write is in flight until enough voters have it, so a leadership transfer waits for
@@ -253,7 +249,7 @@ impl Store {
 
     /// Refuses writes if the disks or the state are full. Checked before the proposal, because the
     /// outcome of a write that fails later is unknown.
-    fn check_capacity(
+    pub(super) fn check_capacity(
         &self,
         principal: Option<&Principal>,
         command: &Command,

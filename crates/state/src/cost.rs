@@ -6,6 +6,7 @@ use super::kv::{StateView, inline_len};
 use crate::command::txn::{Condition, KeyRange, Operand, Relation, Txn, TxnOp};
 use crate::command::{Command, Expiry};
 use crate::entry_codec::REFERENCE_BYTES;
+use crate::txn::READ_MAX_BYTES;
 use crate::values::INLINE_VALUE_MAX_BYTES;
 
 /// Reading or writing this many bytes costs as much as changing one key.
@@ -48,36 +49,18 @@ impl StateView {
     }
 
     /// About how many bytes a command writes to disk: its entry, and the values that it copies.
-    /// Keys that it only reads, or deletes as a range, do not count.
+    /// A range counts with its bounds, not with the keys in it.
     pub fn written_bytes(&self, command: &Command) -> u64 {
         match command.without_write_id() {
-            Command::Txn(txn) => self.txn_written_bytes(txn) as u64,
+            Command::Txn(txn) => {
+                let mut written = WrittenBytes::default();
+                written.add_txn(self, txn);
+                // A transaction that copies more fails.
+                (written.entry + written.copied.min(READ_MAX_BYTES)) as u64
+            }
             Command::Put { key, value, .. } => pair_bytes(key, value.stored_bytes().len()) as u64,
             _ => 0,
         }
-    }
-
-    fn txn_written_bytes(&self, txn: &Txn) -> usize {
-        let condition = |condition: &Condition| match &condition.operand {
-            Operand::Value(value) => range_bytes(&condition.keys) + value.stored_bytes().len(),
-            _ => range_bytes(&condition.keys),
-        };
-        let op = |op: &TxnOp| match op {
-            TxnOp::Put { key, value, .. } | TxnOp::Update { key, value: Some(value), .. } => {
-                pair_bytes(key, value.stored_bytes().len())
-            }
-            TxnOp::Update { key, value: None, .. } => {
-                pair_bytes(key, self.get(key).map_or(0, IndexEntry::stored_len))
-            }
-            TxnOp::Add { key, .. } | TxnOp::Get { key } => pair_bytes(key, 0),
-            TxnOp::Delete { keys } | TxnOp::List { keys, .. } | TxnOp::Scan { keys } => {
-                range_bytes(keys)
-            }
-            TxnOp::Grant { .. } | TxnOp::Revoke { .. } | TxnOp::Compact { .. } => ELEMENT_BYTES,
-            TxnOp::Txn(txn) | TxnOp::Branch(txn) => ELEMENT_BYTES + self.txn_written_bytes(txn),
-        };
-        let ops = txn.then.iter().chain(&txn.otherwise).map(op);
-        txn.conditions.iter().map(condition).chain(ops).sum()
     }
 
     /// Whether a command would add nothing to the index: each value that it sets replaces one that
@@ -99,6 +82,48 @@ impl StateView {
                 op => matches!(op, TxnOp::Add { .. } | TxnOp::Grant { .. }),
             }),
             _ => false,
+        }
+    }
+}
+
+#[derive(Default)]
+struct WrittenBytes {
+    entry: usize,
+    copied: usize,
+    /// The largest value that the transaction has set so far. An update may copy it.
+    value_max: usize,
+}
+
+impl WrittenBytes {
+    fn add_txn(&mut self, state: &StateView, txn: &Txn) {
+        for Condition { keys, operand, .. } in &txn.conditions {
+            self.entry += range_bytes(keys);
+            if let Operand::Value(value) = operand {
+                self.entry += value.stored_bytes().len();
+            }
+        }
+        for op in txn.then.iter().chain(&txn.otherwise) {
+            let bytes = match op {
+                TxnOp::Put { key, value, .. } | TxnOp::Update { key, value: Some(value), .. } => {
+                    self.value_max = self.value_max.max(value.stored_bytes().len());
+                    pair_bytes(key, value.stored_bytes().len())
+                }
+                TxnOp::Update { key, value: None, .. } => {
+                    let stored = state.get(key).map_or(0, IndexEntry::stored_len);
+                    self.copied += stored.max(self.value_max);
+                    pair_bytes(key, 0)
+                }
+                TxnOp::Add { key, .. } | TxnOp::Get { key } => pair_bytes(key, 0),
+                TxnOp::Delete { keys } | TxnOp::List { keys, .. } | TxnOp::Scan { keys } => {
+                    range_bytes(keys)
+                }
+                TxnOp::Grant { .. } | TxnOp::Revoke { .. } | TxnOp::Compact { .. } => ELEMENT_BYTES,
+                TxnOp::Txn(txn) | TxnOp::Branch(txn) => {
+                    self.add_txn(state, txn);
+                    ELEMENT_BYTES
+                }
+            };
+            self.entry += bytes;
         }
     }
 }

@@ -1331,6 +1331,9 @@ fn written_bytes_count_operands_and_copies_but_not_reads() {
     assert!(written(compare(KeyRange::all(), "x")) < 100);
     assert!(written(vec![TxnOp::List { keys: KeyRange::all(), limit: 2000 }].into()) < 100);
     assert!(written(compare(KeyRange::from(&key("k0")), &large)) > 100_000);
-    let copy = TxnOp::Update { key: key("large"), value: None, lease: None };
-    assert!(written(vec![copy].into()) > 100_000);
+    let copy = |name| TxnOp::Update { key: key(name), value: None, lease: None };
+    assert!(written(vec![copy("large")].into()) > 100_000);
+    assert!(written(vec![copy("large"); 4000].into()) < 3 << 20, "it fails after 2 MiB");
+    let new = TxnOp::Put { key: key("new"), value: value(&large), lease: None };
+    assert!(written(vec![new, copy("new"), copy("new")].into()) > 300_000);
 }

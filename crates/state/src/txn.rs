@@ -21,7 +21,7 @@ const DELETED_MAX: usize = if cfg!(test) { 12_000 } else { 250_000 };
 /// see [`Condition::cost`].
 pub(super) const COMPARED_MAX: usize = DELETED_MAX;
 /// Maximum number of bytes that a transaction returns or copies.
-const READ_MAX_BYTES: usize = 2 << 20;
+pub(crate) const READ_MAX_BYTES: usize = 2 << 20;
 /// Maximum length of a number with white space around it.
 const NUMBER_MAX_BYTES: usize = 64;
 /// Counted for each key in a result, besides its key and its value.

@@ -73,9 +73,9 @@ impl DiskSpaceMonitor {
     }
 
     /// Slows large writes down near the reserve, which a burst would take between two checks of the
-    /// disk. Check [`Self::write_capacity`] afterwards. Cancel-safe.
-    pub async fn pace_write(&self, bytes: u64) {
-        while !self.space.try_admit(bytes) {
+    /// disk. A write that `is_refused` neither waits nor counts. Cancel-safe.
+    pub async fn pace_write(&self, bytes: u64, is_refused: impl Fn() -> bool) {
+        while !is_refused() && !self.space.try_admit(bytes) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }

@@ -110,11 +110,7 @@ impl SpaceTracker {
         capacity: WriteCapacity,
         spare_bytes: u64,
     ) -> WriteCapacity {
-        let allowance = match capacity.level {
-            SpaceLevel::Enough => (spare_bytes / SPACE_PER_WRITTEN_BYTE).max(ALLOWANCE_MIN_BYTES),
-            // They need not wait, because they are refused.
-            SpaceLevel::Deletes | SpaceLevel::Reserve => u64::MAX,
-        };
+        let allowance = (spare_bytes / SPACE_PER_WRITTEN_BYTE).max(ALLOWANCE_MIN_BYTES);
         let before = std::mem::replace(&mut *lock(&self.write_capacity), capacity);
         let mut left = lock(&self.admissible_bytes);
         *left = (*left).min(0).saturating_add_unsigned(allowance);
@@ -251,6 +247,8 @@ mod tests {
             (0..100).filter(|_| space.try_admit(1 << 20)).count()
         };
         assert_eq!([40, 40, 0, 0, 0, 0, 0].map(admitted_after_check), [10, 10, 1, 0, 0, 0, 1]);
+        space.write_capacity.lock().unwrap().level = SpaceLevel::Deletes;
+        assert_eq!([0; 4].map(admitted_after_check), [0, 0, 0, 1], "a delete may be large too");
     }
 
     #[test]
