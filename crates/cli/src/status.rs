@@ -3,6 +3,7 @@
 //! The nodes make the diagnosis that `status` shows ([`super::doctor`]).
 
 use bitacora_api::{CatchUp, CatchUpPhase, DiagnosedMember, Diagnosis, Severity};
+use bitacora_client::tools::is_explicit_node_list;
 use bitacora_client::{Method, Request};
 
 use super::doctor;
@@ -61,9 +62,11 @@ fn format_status(diagnosis: &Diagnosis, urls: &[String]) -> String {
     let mut lines = vec![table(diagnosis), String::new(), doctor::format_heading(diagnosis)];
     lines.extend(diagnosis.findings.iter().map(doctor::format_finding));
     if diagnosis.status != Severity::Ok {
+        let is_explicit = urls.len() == 1 || is_explicit_node_list(urls);
         let short = |url: &String| url.strip_prefix("http://").unwrap_or(url).to_owned();
         let urls = urls.iter().map(short).collect::<Vec<_>>().join(",");
-        lines.push(format!("`bitacora doctor --url {urls}` says what to do next"));
+        let option = if is_explicit { format!(" --url {urls}") } else { String::new() };
+        lines.push(format!("`bitacora doctor{option}` says what to do next"));
     }
     lines.join("\n")
 }
