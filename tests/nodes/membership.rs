@@ -597,3 +597,15 @@ fn a_restarted_node_does_not_warn_about_its_own_address() {
     let log = cluster.nodes[follower].log_text();
     assert!(!log.contains("do not find this node"), "{log}");
 }
+
+#[test]
+fn the_checks_for_deployments_refuse_to_lose_a_voter_also_with_a_wrong_secret() {
+    let cluster = Cluster::start_secured(1, &[], &support::secret::new());
+    let node = &cluster.nodes[0];
+    node.shell("bitacora cluster ok-to-scale node1 node2", 0);
+    assert!(node.shell("bitacora cluster ok-to-scale node2", 1).0.contains("missing: node1"));
+    assert!(node.shell("bitacora cluster ok-to-stop", 1).0.contains("0 of 1 voters"));
+    node.shell("bitacora secret new --file other", 0);
+    let check = format!("bitacora cluster ok-to-scale node2 --url https://127.0.0.1:{}", node.port);
+    node.shell(&format!("BITACORA_CLUSTER_SECRET_FILE=other {check}"), 1);
+}

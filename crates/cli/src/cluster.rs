@@ -1,5 +1,7 @@
 //! `bitacora cluster`: shows and changes the members, and transfers leadership.
 
+mod checks;
+
 use std::time::Duration;
 
 use bitacora_api::{Cluster, ClusterHealth, ClusterMember, Heartbeat, Objection, Plan};
@@ -57,6 +59,31 @@ enum ClusterCommand {
     },
     /// Transfer leadership to another voter
     Transfer(TransferArgs),
+    /// Exit with 0 if a majority remains when one node stops
+    ///
+    /// Unlike doctor, it ignores all other problems, which the restart may be meant to correct. A
+    /// node that has failed within the last election timeout still counts. Needs the right metrics.
+    ///
+    /// Example: bitacora cluster ok-to-stop node2
+    OkToStop {
+        /// The name of the node [default: any node]
+        name: Option<NodeName>,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Exit with 1 if the cluster has other voters than these
+    ///
+    /// For deployment tools, before they delete the other nodes. It needs no leader. If no node
+    /// responds, it exits with 0, so that a cluster which is down can be corrected.
+    ///
+    /// Example: bitacora cluster ok-to-scale node1 node2 node3
+    OkToScale {
+        /// The nodes that will remain
+        #[arg(required = true)]
+        names: Vec<NodeName>,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
 }
 
 /// Options common to all membership changes.
@@ -94,6 +121,8 @@ struct TransferArgs {
 pub async fn cluster(args: ClusterArgs) -> Result<Exit, CliError> {
     match args.command {
         ClusterCommand::Members(client) => members(client).await,
+        ClusterCommand::OkToStop { name, client } => checks::ok_to_stop(name, &client).await,
+        ClusterCommand::OkToScale { names, client } => checks::ok_to_scale(&names, &client).await,
         ClusterCommand::Remove { name, change } => {
             let is_sent = !change.client.curl;
             let has_secret = is_sent && change.client.client()?.credentials().token.is_some();

@@ -1,0 +1,143 @@
+//! `bitacora cluster ok-to-stop` and `ok-to-scale`: checks whose exit code guards a deployment step.
+
+use bitacora_api::{Cluster, ClusterMember};
+use bitacora_client::{Method, Request};
+use bitacora_types::NodeName;
+use futures_util::future::join_all;
+use serde_json::json;
+
+use crate::error::{CliError, is_denied};
+use crate::exit::Exit;
+use crate::options::ClientArgs;
+use crate::output::{self, OutputFormat};
+
+/// Why the step is safe, or why not.
+type Verdict = Result<String, String>;
+
+pub(super) async fn ok_to_stop(
+    name: Option<NodeName>,
+    args: &ClientArgs,
+) -> Result<Exit, CliError> {
+    let request = Request::new(Method::GET, "/v1/cluster").timeout(args.timeout);
+    if let Some(exit) = args.print_curl_if_requested(&request)? {
+        return Ok(exit);
+    }
+    let cluster: Cluster = args.client()?.send(&request).await?.json()?;
+    Ok(report(check_stop(&cluster, name.as_ref().map(NodeName::as_str)), args.output))
+}
+
+/// Asks all nodes, because one without a leader may not know the newest members.
+pub(super) async fn ok_to_scale(names: &[NodeName], args: &ClientArgs) -> Result<Exit, CliError> {
+    let request = Request::new(Method::GET, "/v1/cluster");
+    if let Some(exit) = args.print_curl_if_requested(&request)? {
+        return Ok(exit);
+    }
+    let client = args.client()?;
+    let query = async |url: &String| {
+        client.with_urls([url], args.timeout)?.send(&request).await?.json::<Cluster>()
+    };
+    let mut views = Vec::new();
+    for (url, view) in client.urls().iter().zip(join_all(client.urls().iter().map(query)).await) {
+        match view {
+            Ok(view) => views.push(view),
+            // A node runs there, but this client has the wrong credentials.
+            Err(error) if is_denied(&error) || error.summary().contains("certificate") => {
+                return Err(error.into());
+            }
+            Err(error) => output::print_stderr(&format!("{url}: {}", error.summary())),
+        }
+    }
+    let best = views.iter().max_by_key(|it| (it.view == "leader", it.term, it.members.len()));
+    Ok(report(check_scale(best, names), args.output))
+}
+
+fn voters(cluster: &Cluster) -> impl Iterator<Item = &ClusterMember> {
+    cluster.members.iter().filter(|member| member.role == "voter")
+}
+
+fn check_stop(cluster: &Cluster, name: Option<&str>) -> Verdict {
+    if cluster.view != "leader" {
+        return Err("no leader with a majority has responded".to_owned());
+    }
+    if let Some(name) = name.filter(|name| !cluster.members.iter().any(|it| it.name == *name)) {
+        return Err(format!("{name} is not a member"));
+    }
+    // If full disks have stopped the writes already, only the majority is left to protect.
+    let counts = |voter: &&ClusterMember| match cluster.writable {
+        Some(true) => voter.healthy == Some(true),
+        _ => voter.reachable == Some(true) && voter.catch_up.is_none(),
+    };
+    let others = voters(cluster).filter(counts).filter(|it| Some(it.name.as_str()) != name).count();
+    let left = others.saturating_sub(name.is_none().into());
+    let (all, node) = (voters(cluster).count(), name.unwrap_or("one node"));
+    let quorum = all / 2 + 1;
+    let reason = format!("without {node}, {left} of {all} voters work, and a majority is {quorum}");
+    if left >= quorum { Ok(reason) } else { Err(reason) }
+}
+
+fn check_scale(cluster: Option<&Cluster>, names: &[NodeName]) -> Verdict {
+    let Some(cluster) = cluster else {
+        return Ok("no member has responded, so nothing was checked".to_owned());
+    };
+    let is_left_out = |voter: &&str| !names.iter().any(|name| name.as_str() == *voter);
+    let left_out: Vec<_> = voters(cluster).map(|it| it.name.as_str()).filter(is_left_out).collect();
+    if left_out.is_empty() {
+        return Ok("all voters remain".to_owned());
+    }
+    Err(format!(
+        "these voters would be missing: {}. First remove each with `bitacora cluster remove NAME`",
+        left_out.join(", ")
+    ))
+}
+
+fn report(verdict: Verdict, format: OutputFormat) -> Exit {
+    let (exit, word, reason) = match verdict {
+        Ok(reason) => (Exit::Ok, "ok", reason),
+        Err(reason) => (Exit::Error, "not ok", reason),
+    };
+    output::print_line(&match format {
+        OutputFormat::Json => json!({"ok": exit == Exit::Ok, "reason": reason}).to_string(),
+        OutputFormat::Table => format!("{word}: {reason}"),
+    });
+    exit
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Of each voter, whether it is reachable and whether it is healthy.
+    fn cluster(writable: bool, voters: &[(bool, bool)]) -> Cluster {
+        let member = |(number, (reachable, healthy)): (usize, &(bool, bool))| ClusterMember {
+            name: format!("n{number}"),
+            role: "voter".into(),
+            reachable: Some(*reachable),
+            healthy: Some(*healthy),
+            ..ClusterMember::default()
+        };
+        let members = voters.iter().enumerate().map(member).collect();
+        Cluster { view: "leader".into(), writable: Some(writable), members, ..Cluster::default() }
+    }
+
+    #[test]
+    fn a_node_may_stop_if_a_majority_remains_also_while_the_store_is_full() {
+        let (up, full, down) = ((true, true), (true, false), (false, false));
+        let may_stop = |cluster: Cluster| {
+            [None, Some("n0"), Some("n2"), Some("n9")].map(|it| check_stop(&cluster, it).is_ok())
+        };
+        assert_eq!(may_stop(cluster(true, &[up; 3])), [true, true, true, false]);
+        assert_eq!(may_stop(cluster(false, &[full; 3])), [true, true, true, false]);
+        assert_eq!(may_stop(cluster(true, &[up, up, down])), [false, false, true, false]);
+        assert_eq!(may_stop(cluster(true, &[up, up, full])), [false, false, true, false]);
+        assert_eq!(may_stop(cluster(true, &[up, up, up, down, down])), [false; 4]);
+        assert_eq!(may_stop(Cluster { view: "own".into(), ..cluster(true, &[up; 3]) }), [false; 4]);
+    }
+
+    #[test]
+    fn scaling_down_names_the_voters_to_remove() {
+        let names = ["n0", "n1", "n2"].map(|name| name.parse().unwrap());
+        let refusal = check_scale(Some(&cluster(true, &[(true, true); 5])), &names).unwrap_err();
+        assert!(refusal.contains("missing: n3, n4."), "{refusal}");
+        assert!(check_scale(Some(&cluster(true, &[(true, true)])), &names).is_ok());
+    }
+}
