@@ -6,6 +6,7 @@ mod error;
 mod leader_probe;
 mod observer;
 pub mod quarantine;
+mod restore;
 mod sampler;
 mod shutdown;
 mod systemd;
@@ -21,7 +22,7 @@ use bitacora_config::{Bootstrap, Config};
 use bitacora_consensus::identity::Identity;
 use bitacora_consensus::members::addresses::{AdvertisedAddresses, RejoinPlan, RemovalReason};
 use bitacora_consensus::members::bootstrap::new_cluster::{
-    BootstrapError, BootstrapHandler, Bootstrapper,
+    BootstrapError, BootstrapHandler, Bootstrapper, Restore,
 };
 use bitacora_consensus::raft::Raft;
 use bitacora_consensus::spans::ReplicationSpans;
@@ -317,7 +318,7 @@ impl Node {
         let supervised_store = self.notify_systemd(&bootstrapper, has_identity);
         let identity = match known {
             Some(known) => known,
-            None => bootstrapper.acquire_identity().await?,
+            None => bootstrapper.acquire_identity(self.restore()).await?,
         };
         quarantine::remove_marker(disk, &self.config.node.data_dir)
             .map_err(BootstrapError::from)?;
@@ -357,6 +358,10 @@ impl Node {
             reason = consensus.raft.wait_for_failure() => return Err(NodeError::Consensus(reason)),
         }
         Ok(Some(RunningNode { consensus, store, log: driver }))
+    }
+
+    fn restore(&self) -> Option<&dyn Restore> {
+        self.config.backups.restore_from.is_some().then_some(self)
     }
 
     /// Reports the state of this node from now on. Returns the cell for its store.

@@ -38,6 +38,8 @@ const RESTRICTED: &[(&str, &[&str])] = &[
             "crates/os/src/disk.rs",
             "crates/os/src/process.rs",
             "crates/config/src/load.rs",
+            "crates/backups/src/source.rs",
+            "crates/backups/src/archive.rs",
             "crates/cli/src/",
             "src/cmd/",
             "clients/rust/src/credentials.rs",

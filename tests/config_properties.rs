@@ -54,7 +54,10 @@ fn config_toml(config: &Config) -> String {
     text("tls_key", &path(own.map(|(_, key)| key)));
     text("client_ca", &path(config.security.client_ca.as_ref()));
     text("insecure", security.insecure.as_str());
-    text("backup_dir", config.backups.dir.as_ref().map_or("", |dir| dir.to_str().unwrap()));
+    let location =
+        |it: Option<&bitacora_config::Location>| it.map_or(String::new(), ToString::to_string);
+    text("backup_dir", &location(config.backups.dir.as_ref()));
+    text("restore_from", &location(config.backups.restore_from.as_ref()));
     text("log_level", &config.telemetry.log_level);
     let format = match config.telemetry.log_format {
         LogFormat::Auto => "auto",
@@ -132,7 +135,7 @@ fn any_value(name: &'static str) -> BoxedStrategy<String> {
             "join_as" => "voter|learner".boxed(),
             "cluster_secret_file" | "tls_cert" | "tls_key" | "client_ca" => "[a-z/]{0,4}".boxed(),
             "insecure" => "|clients|all".boxed(),
-            "backup_dir" => "[a-z \"\\\\/é]{0,12}".boxed(),
+            "backup_dir" | "restore_from" => "s3://bucket/[a-z]{0,3}|[a-z \"\\\\/é]{0,12}".boxed(),
             "data_dir" => "[a-z \"\\\\/é]{1,12}".boxed(),
             "log_level" => "info|warn,bitacora::wal=debug|TRACE|off".boxed(),
             "log_format" => "auto|json|text".boxed(),

@@ -1,32 +1,28 @@
 //! `bitacora backup FILE` and `bitacora backup verify FILE`.
-//!
-//! A backup gets its name only when it is complete, verified and on disk.
-//! `consensus::archive::backup` defines the format.
 
-use std::fs::{self, File};
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use bitacora_backups::{Archive, Folder, HashCheck, Uploaded};
 use bitacora_cli::error::CliError;
-use bitacora_cli::exit::{Exit, run_until_signal};
+use bitacora_cli::exit::Exit;
 use bitacora_cli::options::ClientArgs;
 use bitacora_cli::output::{self, OutputFormat};
 use bitacora_cli::progress::Progress;
 use bitacora_client::tools::Download;
 use bitacora_client::{Error, Method, Request};
+use bitacora_config::Location;
 use bitacora_consensus::archive::backup::{Backup, BackupSummary, verify};
 use bitacora_consensus::identity;
 use bitacora_consensus::raft::Salvage;
 use bitacora_etcd_snapshot::Import;
-use bitacora_os::Os;
-use bitacora_os::disk::{Disk, SystemDisk};
+use bitacora_os::{Os, disk};
 use bitacora_state::DiscardValues;
+use bitacora_tasks::StopToken;
 use bytes::Bytes;
+use tokio::runtime::Handle;
 
-use super::archive::{
-    Archive, HashCheck, describe_import, display_name, is_stdio, local_path, read_backup,
-};
+use super::archive::{self, cli_error, describe_import};
 use super::check::lock_data_dir;
 use crate::node::LOG_DIR;
 
@@ -36,9 +32,9 @@ use crate::node::LOG_DIR;
 pub struct BackupArgs {
     #[command(subcommand)]
     command: Option<BackupCommand>,
-    /// Output file, or - for stdout
-    #[arg(required = true, value_parser = local_path())]
-    file: Option<PathBuf>,
+    /// Output file: a path, a URL of object storage (s3://, gs://, az://), or - for stdout
+    #[arg(required = true, value_parser = parse_file)]
+    file: Option<Location>,
     /// Overwrite the file if it exists
     #[arg(long)]
     force: bool,
@@ -61,88 +57,72 @@ enum BackupCommand {
     ///
     /// Example: bitacora backup verify state.bitacora
     Verify {
-        /// Backup file, or - for stdin
-        #[arg(value_parser = local_path())]
-        file: PathBuf,
+        /// A path, a URL (s3://, gs://, az://), or - for stdin. Of a folder: the newest good backup
+        file: Location,
         /// Output format
         #[arg(short, long, value_enum, default_value = "table")]
         output: OutputFormat,
     },
 }
 
+fn parse_file(text: &str) -> Result<Location, String> {
+    if text.ends_with('/') {
+        Err("expected a file, found a folder".to_owned())
+    } else {
+        text.parse()
+    }
+}
+
 /// Saves or verifies a backup.
-pub async fn backup(args: BackupArgs) -> Result<Exit, CliError> {
+pub fn backup(args: &BackupArgs, stop: &StopToken) -> Result<Exit, CliError> {
     match (&args.command, &args.file) {
         (Some(BackupCommand::Verify { file, output }), _) => {
             let (values, temp_dir) = (&mut DiscardValues::default(), std::env::temp_dir());
-            match Archive::read(file, HashCheck::Required, (values, &temp_dir), |it, _| verify(it))?
-            {
-                Archive::Backup(backup) => print_summary(file, &backup, *output),
-                Archive::Etcd(import) => print_import(file, &import, *output),
+            let source = archive::open(file, stop)?;
+            let name = source.name.clone();
+            let read =
+                Archive::read(source, HashCheck::Required, (values, &temp_dir), |it, _| verify(it));
+            match read.map_err(cli_error)? {
+                Archive::Backup(backup) => print_summary(&name, &backup, *output),
+                Archive::Etcd(import) => print_import(&name, &import, *output),
             }
+            Ok(Exit::Ok)
         }
-        (None, Some(file)) => return run_until_signal(save(&args, file)).await,
-        (None, None) => return Err(CliError::Usage("name the file to write".to_owned())),
+        (None, Some(file)) => save(args, file, stop),
+        (None, None) => Err(CliError::Usage("name the file to write".to_owned())),
     }
-    Ok(Exit::Ok)
 }
 
 /// Saves a backup of a running or a stopped node.
-async fn save(args: &BackupArgs, file: &Path) -> Result<Exit, CliError> {
+fn save(args: &BackupArgs, file: &Location, stop: &StopToken) -> Result<Exit, CliError> {
     let request = Request::new(Method::GET, "/v1/backup")
         .query("consistency", args.stale.then_some("stale"))
         .timeout(args.client.timeout);
     if let Some(exit) = args.client.print_curl_if_requested(&request)? {
         return Ok(exit);
     }
-    if !is_stdio(file) && file.exists() && !file.is_file() {
-        return Err(CliError::Usage(format!(
-            "{} is not a regular file: name one, or - for stdout",
-            file.display()
-        )));
-    }
-    if !is_stdio(file) && !args.force && fs::symlink_metadata(file).is_ok() {
-        let file = file.display();
-        return Err(CliError::Other(format!("{file} already exists; --force replaces it")));
-    }
+    let target = (!file.is_stdio()).then(|| open_target(args, file, stop)).transpose()?;
     // The values are read while the backup is written.
     let _lock = args.data_dir.as_deref().map(lock_data_dir).transpose()?;
-    let source = match &args.data_dir {
-        Some(dir) if is_inside(file, dir) => {
-            let (file, dir) = (file.display(), dir.display());
-            return Err(CliError::Usage(format!(
-                "{file} belongs to the node: write outside {dir}"
-            )));
-        }
-        Some(dir) => Source::Files(Box::new(read_data_dir(dir, args.skip_damaged)?)),
-        None => Source::Node(Box::new(start_download(args, &request).await?)),
+    let mut source = match &args.data_dir {
+        Some(dir) => Origin::Files(Box::new(read_data_dir(dir, args.skip_damaged)?)),
+        None => Origin::Node(Box::new(wait(start_download(args, &request), stop)?)),
     };
-    if is_stdio(file) {
-        source.copy_to(&mut std::io::stdout().lock(), "stdout").await?;
-        return Ok(Exit::Ok);
-    }
-    let temporary = TempFile::beside(file);
-    let name = temporary.0.display().to_string();
-    let failed = |error| CliError::io(format!("cannot write {name}"), error);
-    // Only its owner may read a backup.
-    let mut options = File::options();
-    let created = options.write(true).create(true).truncate(true).mode(0o600).open(&temporary.0);
-    let mut written = created.map_err(failed)?;
-    source.copy_to(&mut written, &name).await?;
-    written.sync_all().map_err(failed)?;
-    let written = File::open(&temporary.0).map_err(failed)?;
-    let length = written.metadata().ok().map(|it| it.len());
-    let contents = read_backup(&temporary.0, written, length, |it| verify(it)).map_err(
-        |failure| match failure {
-            CliError::CorruptBackup { reason, .. } => {
-                CliError::Other(format!("the node sent a backup that is not valid: {reason}"))
-            }
-            failure => failure,
-        },
-    )?;
-    fs::rename(&temporary.0, file).map_err(failed)?;
-    SystemDisk.sync_dir(file.parent().unwrap_or(Path::new(""))).map_err(failed)?;
-    print_summary(file, &contents, args.client.output);
+    let length = source.length();
+    let mut progress = Progress::bytes("saving", length);
+    let mut chunks = (source.chunks(stop))
+        .inspect(move |it| progress.advance(it.as_ref().map_or(0, Bytes::len)));
+    let Some((folder, name)) = target else {
+        let (mut stdout, failed) =
+            (io::stdout().lock(), |it| CliError::io("cannot write stdout", it));
+        chunks.try_for_each(|chunk| stdout.write_all(&chunk?).map_err(failed))?;
+        return stdout.flush().map(|()| Exit::Ok).map_err(failed);
+    };
+    let saved = itertools::process_results(chunks, |chunks| {
+        folder.upload(name, length.unwrap_or_default(), chunks.map(Ok))
+    });
+    let contents = saved?.and_then(Uploaded::read_back).map_err(cli_error)?;
+    print_summary(&file.to_string(), &contents, args.client.output);
     if !contents.header.current {
         output::print_stderr(
             "bitacora: warning: this node had no contact with a majority: the backup may lack \
@@ -150,6 +130,49 @@ async fn save(args: &BackupArgs, file: &Path) -> Result<Exit, CliError> {
         );
     }
     Ok(Exit::Ok)
+}
+
+/// The folder of the output file and its name there, if it may be written.
+fn open_target<'a>(
+    args: &BackupArgs,
+    file: &'a Location,
+    stop: &StopToken,
+) -> Result<(Folder, &'a str), CliError> {
+    let is_special = matches!(file, Location::Local(path) if path.exists() && !path.is_file());
+    let not_a_file =
+        || CliError::Usage(format!("{file} is not a regular file: name one, or - for stdout"));
+    let (parent, name) = file.split().filter(|_| !is_special).ok_or_else(not_a_file)?;
+    if let (Location::Local(path), Some(dir)) = (file, &args.data_dir)
+        && is_inside(path, dir)
+    {
+        let dir = dir.display();
+        return Err(CliError::Usage(format!("{file} belongs to the node: write outside {dir}")));
+    }
+    // A bucket allows an object with the name of a folder, but a restore would not find it.
+    let listing = Folder::open(file, stop).and_then(|it| it.list());
+    if listing.is_ok_and(|it| !it.is_empty()) {
+        return Err(not_a_file());
+    }
+    disk::make_new_files_private();
+    let folder = Folder::open(&parent, stop).map_err(cli_error)?;
+    if !args.force && folder.find(name).map_err(cli_error)?.is_some() {
+        return Err(CliError::Other(format!("{file} already exists; --force replaces it")));
+    }
+    Ok((folder, name))
+}
+
+/// Waits for the node.
+fn wait<T>(
+    request: impl Future<Output = Result<T, Error>>,
+    stop: &StopToken,
+) -> Result<T, CliError> {
+    Handle::current().block_on(async {
+        // Cancel-safe: the command ends.
+        tokio::select! {
+            done = request => Ok(done?),
+            () = stop.wait_until_requested() => Err(CliError::Other("interrupted".to_owned())),
+        }
+    })
 }
 
 async fn start_download(args: &BackupArgs, request: &Request) -> Result<Download, Error> {
@@ -204,77 +227,54 @@ fn read_data_dir(dir: &Path, skip_damaged: bool) -> Result<Backup, CliError> {
 }
 
 /// Where the bytes of a backup come from.
-enum Source {
+enum Origin {
     Node(Box<Download>),
     Files(Box<Backup>),
 }
 
-impl Source {
-    async fn copy_to(self, to: &mut impl Write, name: &str) -> Result<(), CliError> {
-        let failed = |error| CliError::io(format!("cannot write {name}"), error);
-        let length = match &self {
+impl Origin {
+    fn length(&self) -> Option<u64> {
+        match self {
             Self::Node(download) => download.length,
             Self::Files(backup) => Some(backup.encoded_len()),
+        }
+    }
+
+    fn chunks<'a>(
+        &'a mut self,
+        stop: &'a StopToken,
+    ) -> Box<dyn Iterator<Item = Result<Bytes, CliError>> + 'a> {
+        let advise = |_: &Error| {
+            output::print_stderr(
+                "bitacora: the backup is incomplete. If the node still runs, its log says why",
+            );
         };
-        let mut progress = Progress::bytes("saving", length);
-        let mut write = |chunk: Bytes| {
-            progress.advance(chunk.len());
-            to.write_all(&chunk).map_err(failed)
+        let damaged = |error: io::Error| {
+            CliError::Other(format!("{error}; --skip-damaged leaves out such keys"))
         };
         match self {
-            Self::Node(mut download) => {
-                let advise = |_: &_| {
-                    output::print_stderr(
-                        "bitacora: the backup is incomplete. If the node still runs, its log says why",
-                    );
-                };
-                while let Some(chunk) = download.next_chunk().await.inspect_err(advise)? {
-                    write(chunk)?;
-                }
-            }
-            Self::Files(backup) => backup.chunks().try_for_each(|chunk| {
-                write(chunk.map_err(|error| {
-                    CliError::Other(format!("{error}; --skip-damaged leaves out such keys"))
-                })?)
-            })?,
+            Self::Node(download) => Box::new(std::iter::from_fn(move || {
+                wait(async { download.next_chunk().await.inspect_err(advise) }, stop).transpose()
+            })),
+            Self::Files(backup) => Box::new(backup.chunks().map(move |it| it.map_err(damaged))),
         }
-        to.flush().map_err(failed)
     }
 }
 
-/// A temporary file. It is removed, unless it was renamed before.
-struct TempFile(PathBuf);
-
-impl TempFile {
-    /// In the same directory, because a rename works only within one file system.
-    fn beside(file: &Path) -> Self {
-        let mut name = file.as_os_str().to_owned();
-        name.push(format!(".tmp-{}", std::process::id()));
-        Self(name.into())
-    }
-}
-
-impl Drop for TempFile {
-    fn drop(&mut self) {
-        // After the rename there is nothing left to remove.
-        let _ = fs::remove_file(&self.0);
-    }
-}
-
-fn print_import(file: &Path, import: &Import, format: OutputFormat) {
-    let (name, (text, etcd)) = (display_name(file), describe_import(import));
+fn print_import(name: &str, import: &Import, format: OutputFormat) {
+    let (text, etcd) = describe_import(import);
     output::print_line(&match format {
         OutputFormat::Json => serde_json::json!({"file": name, "etcd": etcd}).to_string(),
         OutputFormat::Table => format!("{name}: good\n{text}"),
     });
 }
 
-fn print_summary(file: &Path, contents: &BackupSummary, format: OutputFormat) {
+fn print_summary(name: &str, contents: &BackupSummary, format: OutputFormat) {
     let head = &contents.header;
     if format == OutputFormat::Json {
         let mut document = serde_json::json!(head);
         if let Some(fields) = document.as_object_mut() {
-            fields.insert("file".to_owned(), display_name(file).into());
+            fields.insert("file".to_owned(), name.into());
             fields.insert("bytes".to_owned(), contents.bytes.into());
             fields.insert("state_hash".to_owned(), contents.state.hash.to_string().into());
         }
@@ -288,11 +288,10 @@ fn print_summary(file: &Path, contents: &BackupSummary, format: OutputFormat) {
         (false, None) => "no contact with a majority, age unknown".to_owned(),
     };
     output::print_line(&format!(
-        "{}: good, {} bytes\n\
+        "{name}: good, {} bytes\n\
          taken      {} from {} ({age})\n\
          cluster    {}, members {}\n\
          state      {} keys, {} bytes, as of index {} in term {}, hash {}",
-        display_name(file),
         contents.bytes,
         output::format_utc(head.created_unix_ms),
         head.node,

@@ -217,7 +217,10 @@ enum CliCommand {
     ///
     /// Example: bitacora backup state.bitacora --data-dir /var/lib/bitacora
     ///
+    /// Example: bitacora backup s3://bucket/prod/state.bitacora
+    ///
     /// Example: bitacora backup verify state.bitacora
+    #[expect(clippy::doc_markdown, reason = "this is the help text")]
     Backup(backup::BackupArgs),
     /// Send test traffic, and check that the responses are linearizable
     ///
@@ -229,6 +232,9 @@ enum CliCommand {
     /// Writes the data directory of the new node, and prints the command that starts it.
     ///
     /// Example: bitacora restore state.bitacora --data-dir ./restored
+    ///
+    /// Example: bitacora restore s3://bucket/prod --data-dir ./restored
+    #[expect(clippy::doc_markdown, reason = "this is the help text")]
     Restore(restore::RestoreArgs),
     /// Generate shell completions
     ///
@@ -301,9 +307,13 @@ fn dispatch(subcommand: CliCommand) -> Result<Exit, CliError> {
             CliCommand::Demo(args) => demo::demo(args).await,
             CliCommand::Serve(command) => serve::serve(*command).await,
             CliCommand::Check(args) => check::check(&args),
-            CliCommand::Backup(args) => backup::backup(args).await,
+            CliCommand::Backup(args) => {
+                archive::run_blocking(move |stop| backup::backup(&args, stop)).await
+            }
             CliCommand::Verify(args) => verify::verify(*args).await,
-            CliCommand::Restore(args) => restore::restore(&args),
+            CliCommand::Restore(args) => {
+                archive::run_blocking(move |stop| restore::restore(&args, stop)).await
+            }
             CliCommand::Completions(args) => Ok(completions::completions(&args, command())),
             CliCommand::Man(args) => completions::man(&args, command()),
             CliCommand::Put(args) => kv::put(args).await,

@@ -5,13 +5,16 @@ use std::io::{self, BufRead};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use bitacora_backups::{Archive, HashCheck, Source};
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
 use bitacora_cli::options::parse_url;
 use bitacora_cli::output::shell_quote;
 use bitacora_cli::output::{self, OutputFormat};
 use bitacora_client::tools::authority;
-use bitacora_config::{MEMORY_MIN_BYTES, MEMORY_PER_STATE_BYTE, describe_oversized_state, load};
+use bitacora_config::{
+    Location, MEMORY_MIN_BYTES, MEMORY_PER_STATE_BYTE, describe_oversized_state, load,
+};
 use bitacora_consensus::archive::backup::{self, BackupError, VerifiedBackup};
 use bitacora_consensus::archive::restore::{self, RestoreTarget};
 use bitacora_consensus::error::{StartError, WalError};
@@ -20,10 +23,11 @@ use bitacora_os::disk::is_disk_failure;
 use bitacora_os::{Os, process};
 use bitacora_state::{StateView, ValueSink, snapshot};
 use bitacora_storage::STATE_DIR;
+use bitacora_tasks::StopToken;
 use bitacora_types::{Index, NodeName, NodeUrl};
 use serde_json::json;
 
-use super::archive::{Archive, HashCheck, describe_import, local_path};
+use super::archive::{self, cli_error, describe_import};
 use super::serve::memory_max_bytes;
 use crate::node::{LOCK_FILE, LOG_DIR};
 
@@ -35,11 +39,11 @@ const SERVICE_DATA_DIR: &str = "/var/lib/bitacora";
 /// `bitacora restore`.
 #[derive(Debug, clap::Args)]
 pub struct RestoreArgs {
-    /// A backup, or a file from `etcdctl snapshot save`; - for stdin
-    #[arg(value_parser = local_path())]
-    file: PathBuf,
+    /// A backup, or a file from `etcdctl snapshot save`: a path, a URL (s3://, gs://, az://), or -
+    /// for stdin. Of a folder: the newest good backup
+    file: Location,
     /// The data directory of the new node: it must be empty or not exist
-    #[arg(long, value_name = "DIRECTORY", value_parser = local_path())]
+    #[arg(long, value_name = "DIRECTORY", value_parser = bitacora_config::parse_path)]
     data_dir: PathBuf,
     /// The name of the new node
     #[arg(long, value_name = "NAME", default_value = "node1")]
@@ -62,7 +66,7 @@ pub struct RestoreArgs {
 }
 
 /// Restores a backup into an empty data directory.
-pub fn restore(args: &RestoreArgs) -> Result<Exit, CliError> {
+pub fn restore(args: &RestoreArgs, stop: &StopToken) -> Result<Exit, CliError> {
     let dir = args.data_dir.display();
     let dir_error = |error| CliError::io(format!("cannot use {dir}"), error);
     if let Some(found) = first_file(&args.data_dir).map_err(dir_error)? {
@@ -70,12 +74,13 @@ pub fn restore(args: &RestoreArgs) -> Result<Exit, CliError> {
             "{dir} is not empty (it contains {found}): choose an empty or a new directory"
         )));
     }
+    let source = archive::open(&args.file, stop)?;
     let (os, is_new) = (Os::system(), !args.data_dir.exists());
     os.disk.create_dir_all(&args.data_dir).map_err(dir_error)?;
     let _lock = os.disk.lock(&args.data_dir.join(LOCK_FILE)).map_err(dir_error)?;
     let storage = restore::create_storage(&os, &args.data_dir).map_err(dir_error)?;
     let mut values = storage.import();
-    let (archive, index) = read_archive(args, &os, &mut values)
+    let (archive, index) = read_archive(args, source, &os, &mut values)
         .inspect_err(|_| remove_files(&args.data_dir, is_new))?;
     let log_dir = args.data_dir.join(LOG_DIR);
     let target = RestoreTarget {
@@ -107,20 +112,15 @@ pub fn restore(args: &RestoreArgs) -> Result<Exit, CliError> {
 /// Also returns the index after which the new cluster continues.
 fn read_archive(
     args: &RestoreArgs,
+    source: Source,
     os: &Os,
     values: &mut dyn ValueSink,
 ) -> Result<(Archive, Index), CliError> {
     let hash_check = if args.skip_hash_check { HashCheck::Skipped } else { HashCheck::Required };
-    let archive = Archive::read(&args.file, hash_check, (values, &args.data_dir), load_backup)?;
+    let archive = Archive::read(source, hash_check, (values, &args.data_dir), load_backup)
+        .map_err(cli_error)?;
     warn_if_oversized(archive.state().current().estimated_bytes(), state_max_bytes());
-    let now_ms = os.clock.wall_unix_ms();
-    let index = match &archive {
-        Archive::Backup(VerifiedBackup { header, .. }) => {
-            restore::restored_index(Index::new(header.index), header.created_unix_ms, now_ms)
-        }
-        // A snapshot of etcd has no date.
-        Archive::Etcd(import) => restore::restored_index(import.revision, now_ms, now_ms),
-    };
+    let index = archive.restored_index(os.clock.wall_unix_ms());
     Ok((archive, index.map_err(|error| CliError::Other(error.to_string()))?))
 }
 

@@ -8,7 +8,7 @@ use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
 use bitacora_config::legacy_env;
 use bitacora_config::load::{self, ServeArgs};
-use bitacora_os::{Os, process, signal};
+use bitacora_os::{Os, disk, process, signal};
 use bitacora_telemetry::traces::{Exporter, Settings};
 use bitacora_telemetry::{Metrics, Telemetry, Traces, logging};
 use bitacora_types::NodeName;
@@ -58,6 +58,7 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
     // The default limit of 1024 open files is too low for many connections.
     let files = process::raise_open_files_limit();
     process::disable_huge_pages();
+    disk::make_new_files_private();
     let metrics = Arc::new(Metrics::new());
     let os = Os::system();
     let ((traces, exporter), warnings) =

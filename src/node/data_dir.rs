@@ -32,9 +32,11 @@ impl Node {
         self.os.disk.lock(&dir.join(LOCK_FILE)).map_err(failed)
     }
 
-    /// The identity in the data directory; `None` if the directory is empty.
+    /// The identity in the data directory; `None` if the directory is empty, or had only an
+    /// interrupted restore of this node.
     pub(super) fn load_identity(&self) -> Result<Option<Identity>, NodeError> {
         let dir = &self.config.node.data_dir;
+        super::restore::finish(&*self.os.disk, dir).map_err(BootstrapError::from)?;
         let known = identity::load(&*self.os.disk, dir).map_err(BootstrapError::from)?;
         let Some(known) = known else {
             let unused =

@@ -1,53 +1,55 @@
 //! Backups on a schedule. The node that leads writes them into its `backup_dir`, and deletes the
 //! oldest ones there. `consensus::archive::backup` defines the format.
 //!
-//! A backup gets its name, counts for the alert and replaces an older one only after it was read
-//! back and verified.
+//! A backup counts for the alert and replaces an older one only after it was read back and verified.
+//! Each node checks the folder when it starts, so that a mistake shows before it leads.
 
 use std::io;
-use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 
-use bitacora_config::BackupConfig;
-use bitacora_consensus::archive::backup;
-use bitacora_os::disk::{self, Disk, FileReader, OpenMode};
+use bitacora_backups::{Error, Folder, Object};
+use bitacora_config::{BackupConfig, Location};
 use bitacora_os::lock;
 use bitacora_tasks::{OnError, Tasks};
 use bitacora_telemetry::metrics::{OkOrError, SnapshotOp};
 use bitacora_types::whole_ms;
 use tokio::time::{Instant, timeout};
 
-use super::{Role, Store};
+use super::{Role, Store, StoreError};
 
 /// How often a node checks whether a backup is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause after a backup that failed.
 const RETRY_DELAY: Duration = Duration::from_mins(1);
 const SUFFIX: &str = ".bitacora";
-/// A backup that takes this long counts as one that failed. Perhaps the directory hangs.
+/// A backup that takes this long counts as one that failed. Perhaps the folder hangs.
 const BACKUP_TIMEOUT: Duration = Duration::from_mins(30);
 /// What to do if a backup that was just taken is not valid.
 pub const CORRUPT_BACKUP_ADVICE: &str = "The memory or the disk of this node may be faulty: take a \
                                          backup from another node, and run bitacora doctor";
 
 impl Store {
-    /// Why the last scheduled backup has failed, if this node leads.
+    /// Why the last scheduled backup, or the check of its folder, has failed.
     pub fn backup_error(&self) -> Option<String> {
-        let error = lock(&self.inner.backup_error).clone();
-        error.filter(|_| self.status().role == Role::Leader)
+        lock(&self.inner.backup_error).clone()
     }
 
     /// Starts to write backups, whenever this node leads.
     pub fn spawn_backup_task(&self, config: &BackupConfig, tasks: &Tasks) {
         let Some(dir) = config.dir.clone() else { return };
         let schedule = BackupScheduler { store: self.clone(), dir, config: config.clone() };
-        let (backup_tasks, stop) = (tasks.clone(), tasks.stop_token());
+        let stop = tasks.stop_token();
         let write = async move {
-            let mut next = Instant::now();
+            let mut next = schedule.run(Job::CheckAccess).await;
             while stop.sleep(POLL_INTERVAL.min(schedule.config.interval)).await {
-                if Instant::now() >= next && schedule.is_current_leader().await {
-                    next = Instant::now() + schedule.run_if_due(&backup_tasks).await;
+                if Instant::now() < next {
+                    continue;
+                }
+                if schedule.is_current_leader().await {
+                    next = schedule.run(Job::BackUp).await;
+                } else if schedule.store.backup_error().is_some() && !schedule.leads() {
+                    next = schedule.run(Job::CheckAccess).await;
                 }
             }
             Ok::<_, io::Error>(())
@@ -56,36 +58,52 @@ impl Store {
     }
 }
 
+#[derive(Clone, Copy)]
+enum Job {
+    CheckAccess,
+    /// Writes a backup if one is due.
+    BackUp,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum JobError {
+    #[error(transparent)]
+    State(#[from] StoreError),
+    #[error("{0}. {CORRUPT_BACKUP_ADVICE}")]
+    Invalid(Error),
+    #[error(transparent)]
+    Folder(#[from] Error),
+}
+
 #[derive(Clone)]
 struct BackupScheduler {
     store: Store,
-    dir: PathBuf,
+    dir: Location,
     config: BackupConfig,
 }
 
 impl BackupScheduler {
-    /// Whether this node leads a majority, and has applied every acknowledged write.
-    async fn is_current_leader(&self) -> bool {
+    fn leads(&self) -> bool {
         self.store.status().role == Role::Leader
-            && self.store.confirm_leadership(Instant::now() + POLL_INTERVAL).await.is_ok()
     }
 
-    /// Writes a backup if one is due. Returns the time until the next one.
-    async fn run_if_due(&self, tasks: &Tasks) -> Duration {
-        let schedule = self.clone();
-        let write = move || match schedule.time_until_due()? {
-            Duration::ZERO => schedule.write().map(|()| schedule.config.interval),
-            time_until_due => Ok(time_until_due),
-        };
-        let mut written = pin!(tasks.spawn_blocking("backup", write));
+    /// Whether this node leads a majority, and has applied every acknowledged write.
+    async fn is_current_leader(&self) -> bool {
+        self.leads() && self.store.confirm_leadership(Instant::now() + POLL_INTERVAL).await.is_ok()
+    }
+
+    /// Runs a job on another thread. Returns when the next one is due.
+    async fn run(&self, job: Job) -> Instant {
+        let (schedule, tasks) = (self.clone(), &self.store.inner.tasks);
+        let mut done = pin!(tasks.spawn_blocking("backup", move || schedule.run_blocking(job)));
         loop {
-            // Cancel-safe: `written` is polled again.
-            match timeout(BACKUP_TIMEOUT, written.as_mut()).await {
+            // Cancel-safe: `done` is polled again.
+            match timeout(BACKUP_TIMEOUT, done.as_mut()).await {
                 Ok(Ok(Ok(time_until_due))) => {
                     *lock(&self.store.inner.backup_error) = None;
-                    self.record_age(self.config.interval.saturating_sub(time_until_due));
-                    return time_until_due;
+                    return Instant::now() + time_until_due;
                 }
+                _ if tasks.stop_token().is_requested() => {}
                 Ok(Ok(Err(error))) => self.record_failure(&error),
                 Ok(Err(failure)) => self.record_failure(&failure),
                 Err(late) => {
@@ -93,19 +111,63 @@ impl BackupScheduler {
                     continue;
                 }
             }
-            return RETRY_DELAY;
+            return Instant::now() + RETRY_DELAY.min(self.config.interval);
         }
     }
 
-    fn record_age(&self, age: Duration) {
+    fn run_blocking(&self, job: Job) -> Result<Duration, JobError> {
+        let folder = Folder::create(&self.dir, &self.store.inner.tasks.stop_token())?;
+        if matches!(job, Job::CheckAccess) {
+            folder.probe(&self.store.inner.me)?;
+            return Ok(Duration::ZERO);
+        }
+        let (mut backups, prefix) = (folder.list()?.objects, self.prefix());
+        backups.retain(|it| is_scheduled_backup(it.name(), &prefix));
+        // A clock that jumps back makes a backup early, not late.
+        let age = |it: &Object| {
+            Duration::from_millis(self.store.wall_unix_ms().abs_diff(it.modified_unix_ms()))
+        };
+        let (name, age) = match backups.last().filter(|it| age(it) < self.config.interval) {
+            Some(newest) if folder.verify(newest).is_ok() => {
+                (newest.name().to_owned(), age(newest))
+            }
+            _ => (self.write(&folder, &backups)?, Duration::ZERO),
+        };
         let unix_ms = self.store.wall_unix_ms().saturating_sub(whole_ms(age));
         self.store.inner.metrics.state.backup_timestamp.set_unix_ms(unix_ms);
+        let older = backups.iter().rev().filter(|it| it.name() < name.as_str());
+        let kept = usize::try_from(self.config.kept).unwrap_or(usize::MAX);
+        older.skip(kept.saturating_sub(1)).try_for_each(|old| folder.delete(old))?;
+        Ok(self.config.interval.saturating_sub(age))
+    }
+
+    /// Returns the name of a verified backup of the current state. Writes none if nothing has
+    /// changed since one of the `existing` ones.
+    fn write(&self, folder: &Folder, existing: &[Object]) -> Result<String, JobError> {
+        self.store.check_undisputed()?;
+        let backup = self.store.backup()?;
+        let name = format!("{}{:020}{SUFFIX}", self.prefix(), backup.header.index);
+        if existing.iter().any(|it| it.name() == name && folder.verify(it).is_ok()) {
+            return Ok(name);
+        }
+        folder.remove_incomplete(&self.prefix())?;
+        let uploaded = match folder.upload(&name, backup.encoded_len(), backup.chunks()) {
+            Err(error @ Error::Input(_)) => return Err(JobError::Invalid(error)),
+            uploaded => uploaded?,
+        };
+        // It keeps the values that writes replace meanwhile.
+        drop(backup);
+        uploaded.read_back()?;
+        // Otherwise no restore would find it.
+        folder.list_with(Some(&name))?;
+        tracing::info!(event = "backup_written", file = folder.describe(&name), "wrote a backup");
+        self.record_result(OkOrError::Ok);
+        Ok(name)
     }
 
     fn record_failure(&self, error: &dyn std::fmt::Display) {
-        let dir = self.dir.display();
-        *lock(&self.store.inner.backup_error) = Some(format!("{dir}: {error}"));
-        tracing::error!(event = "backup_failed", %dir, %error, "cannot write a backup");
+        *lock(&self.store.inner.backup_error) = Some(error.to_string());
+        tracing::error!(event = "backup_failed", dir = %self.dir, %error, "cannot write a backup");
         self.record_result(OkOrError::Error);
     }
 
@@ -113,111 +175,14 @@ impl BackupScheduler {
         self.store.inner.metrics.state.snapshots.increment(SnapshotOp::Create, result);
     }
 
-    /// The time until the newest backup is older than the interval; zero if it is corrupt.
-    fn time_until_due(&self) -> io::Result<Duration> {
-        let os = &self.store.inner.os;
-        os.disk.create_dir_all(&self.dir)?;
-        let Some(newest) = self.names()?.pop() else { return Ok(Duration::ZERO) };
-        let newest = self.dir.join(newest);
-        let written = os.disk.metadata(&newest)?.modified_unix_ms;
-        // A clock that jumps back makes a backup early, not late.
-        let age = Duration::from_millis(os.clock.wall_unix_ms().abs_diff(written));
-        let left = self.config.interval.saturating_sub(age);
-        Ok(if left.is_zero() || verify_file(&*os.disk, &newest).is_err() {
-            Duration::ZERO
-        } else {
-            left
-        })
-    }
-
-    /// Writes a backup, then deletes the oldest ones. Writes none if nothing has changed since the
-    /// last one.
-    fn write(&self) -> io::Result<()> {
-        let disk = &*self.store.inner.os.disk;
-        self.store.check_undisputed().map_err(io::Error::other)?;
-        let backup = self.store.backup().map_err(io::Error::other)?;
-        let name = format!("{}{:020}{SUFFIX}", self.prefix(), backup.header.index);
-        let file = self.dir.join(name);
-        if verify_file(disk, &file).is_ok() {
-            return Ok(());
-        }
-        // Another node may still be writing a backup into the same directory.
-        let temporary = self.dir.join(format!("{}{}.tmp", self.prefix(), self.store.inner.me));
-        disk::write_temp_file(disk, &temporary, backup.encoded_len(), backup.chunks())?;
-        // It keeps the values that writes replace meanwhile.
-        drop(backup);
-        if let Err(error) = verify_file(disk, &temporary) {
-            disk.remove(&temporary)?;
-            return Err(io::Error::other(format!("{error}. {CORRUPT_BACKUP_ADVICE}")));
-        }
-        rename_durably(disk, &temporary, &file)?;
-        let names = self.names()?;
-        let kept = usize::try_from(self.config.kept).unwrap_or(usize::MAX);
-        for old in names.iter().take(names.len().saturating_sub(kept)) {
-            disk.remove(&self.dir.join(old))?;
-        }
-        tracing::info!(event = "backup_written", file = %file.display(), "wrote a backup");
-        self.record_result(OkOrError::Ok);
-        Ok(())
-    }
-
-    /// The backups of this cluster, the oldest first.
-    fn names(&self) -> io::Result<Vec<String>> {
-        let prefix = self.prefix();
-        let mut names = self.store.inner.os.disk.list(&self.dir)?;
-        names.retain(|name| name.starts_with(&prefix) && name.ends_with(SUFFIX));
-        Ok(names)
-    }
-
-    /// Clusters may share a directory.
+    /// Clusters may share a folder.
     fn prefix(&self) -> String {
         format!("{}-", self.store.identity().cluster)
     }
 }
 
-fn verify_file(disk: &dyn Disk, path: &Path) -> Result<(), backup::BackupError> {
-    backup::verify(FileReader::new(&*disk.open(path, OpenMode::Read)?)).map(drop)
-}
-
-/// Gives a synced file its name, durably. Its directory may be new.
-fn rename_durably(disk: &dyn Disk, temporary: &Path, file: &Path) -> io::Result<()> {
-    disk.rename(temporary, file)?;
-    let synced = disk::sync_ancestors(disk, file.parent().unwrap_or(file));
-    if synced.is_err() {
-        // Otherwise the file would count as a backup, but a power loss could remove it.
-        disk::remove_if_exists(disk, file)?;
-    }
-    synced
-}
-
-#[cfg(test)]
-mod tests {
-    use bitacora_os::fake::{MemDisk, TearPolicy};
-
-    use super::*;
-
-    #[test]
-    fn a_backup_that_has_its_name_survives_a_power_loss() {
-        let dir = Path::new("/new/folder");
-        let (temporary, file) = (dir.join("a.tmp"), dir.join("a"));
-        for call in 0.. {
-            let disk = MemDisk::new();
-            disk.fail_at_call(call);
-            let bytes = std::iter::once(Ok("backup".into()));
-            let written = disk
-                .create_dir_all(dir)
-                .and_then(|()| disk::write_temp_file(&disk, &temporary, 6, bytes))
-                .and_then(|_| rename_durably(&disk, &temporary, &file));
-            let found = disk.file_content(&file).is_ok();
-            assert_eq!(found, written.is_ok(), "call {call}");
-            if found {
-                assert!(
-                    disk.after_crash(TearPolicy::Nothing, 0).file_content(&file).is_ok(),
-                    "call {call}"
-                );
-                assert!(call > 5, "only {call} calls");
-                return;
-            }
-        }
-    }
+/// A copy that someone has renamed is never deleted.
+fn is_scheduled_backup(name: &str, prefix: &str) -> bool {
+    let index = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(SUFFIX));
+    index.is_some_and(|index| index.len() == 20 && index.parse::<u64>().is_ok())
 }

@@ -103,6 +103,7 @@ make_images() {
   install -d -o 65532 -g 65532 -m 0750 "$root/var/lib/bitacora" "$root/home/nonroot"
   install -d -m 1777 "$root/tmp"
   install -D -m 0644 <(echo 'nonroot:x:65532:65532::/home/nonroot:/sbin/nologin') "$root/etc/passwd"
+  install -D -m 0644 {,"$root"}/etc/ssl/certs/ca-certificates.crt
   echo 'hosts: files dns' >"$root/etc/nsswitch.conf"
   pack "$root" bitacora:dev '{"User":"65532:65532","WorkingDir":"/home/nonroot","Volumes":{"/var/lib/bitacora":{}},
     "Env":["PATH=/usr/local/bin:/usr/bin:/bin","BITACORA_LISTEN=0.0.0.0:5000","BITACORA_DATA_DIR=/var/lib/bitacora"],

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read, Write as _};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Output, Stdio};
 use std::time::Duration;
@@ -65,7 +66,8 @@ fn the_leader_writes_backups_on_a_schedule_and_keeps_the_newest_ones() {
     let mut cluster = Cluster::start(3, &[&flags[..], &["--backups-kept", "2"]].concat());
     let files = || {
         let names = fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());
-        let mut names: Vec<_> = names.filter(|name| name.extension().unwrap() != "tmp").collect();
+        let mut names: Vec<_> =
+            names.filter(|name| name.extension() == Some("bitacora".as_ref())).collect();
         names.sort();
         names
     };
@@ -77,6 +79,7 @@ fn the_leader_writes_backups_on_a_schedule_and_keeps_the_newest_ones() {
             files().pop().filter(|newest| !seen.contains(newest))
         });
         expect_exit(&run(&["backup", "verify", path(&newest)]), 0);
+        assert_eq!(fs::metadata(&newest).unwrap().permissions().mode() & 0o777, 0o600);
         seen.push(newest);
         if round == 1 {
             // The next leader continues the schedule.
@@ -85,6 +88,33 @@ fn the_leader_writes_backups_on_a_schedule_and_keeps_the_newest_ones() {
         }
     }
     eventually("only the newest are left", WAIT_TIMEOUT, || (files() == seen[1..]).then_some(()));
+}
+
+#[test]
+fn a_reader_of_all_keys_takes_a_backup_from_which_an_empty_node_starts() {
+    let mut cluster = Cluster::start_secured(1, &[], &support::secret::new());
+    let node = &mut cluster.nodes[0];
+    let back_up = |token: &str, file: &str| {
+        format!("BITACORA_TOKEN=$(bitacora token create {token}) bitacora backup saved/{file}")
+    };
+    node.shell(
+        "mkdir saved && bitacora put a old && bitacora backup saved/z && bitacora put a new",
+        0,
+    );
+    node.shell(&back_up("app --read a", "refused"), 77);
+    node.shell(&back_up("job --read ''", "a"), 0);
+    node.kill();
+    // As after a crash during a restore.
+    fs::rename(node.data_dir.join("identity"), node.data_dir.join("restoring")).unwrap();
+    node.set_flag("--restore-from", "saved");
+    for expected in ["new", "later"] {
+        node.start();
+        eventually("the node is ready", WAIT_TIMEOUT, || node.is_ready().then_some(()));
+        assert_eq!(node.send(&get("/v1/kv/a")).text(), expected);
+        node.send(&put("/v1/kv/a", "later")).expect_status(200);
+        node.kill();
+        assert!(!node.data_dir.join("restoring").exists());
+    }
 }
 
 /// Returns the keys after these writes, up to an index.

@@ -141,11 +141,11 @@ fn a_certificate_reads_and_writes_all_keys_at_any_node_under_its_own_name() {
         let members = send(post("/v3/cluster/member/list", "")).field("members");
         assert!(members[0]["clientURLs"][0].as_str().unwrap().starts_with("https://"));
         send(post("/v3/maintenance/snapshot", "")).expect_status(200);
+        send(get("/v1/backup")).expect_status(200);
         for request in [
             post("/v1/tokens", r#"{"name":"x","admin":true}"#),
             post("/v1/cluster/transfer", ""),
             post("/v3/cluster/member/remove", r#"{"ID":1}"#),
-            get("/v1/backup"),
         ] {
             send(request).expect_status(403);
         }

@@ -86,12 +86,12 @@ fn a_backup_without_a_majority_does_not_count_for_the_alert() {
 }
 
 #[test]
-fn a_url_and_the_directory_of_etcd_are_refused_with_advice() {
+fn an_unknown_url_and_the_directory_of_etcd_are_refused_with_advice() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
     for command in ["serve --backup-dir", "serve --data-dir", "backup", "restore x --data-dir"] {
-        let (_, error) = node.shell(&format!("bitacora {command} s3://bucket/x"), 64);
-        assert!(error.contains("Object storage is not"), "{error}");
+        let (_, error) = node.shell(&format!("bitacora {command} ftp://host/x"), 64);
+        assert!(error.contains("s3://BUCKET") || error.contains("local path"), "{error}");
     }
     node.shell("mkfifo pipe && bitacora backup --force pipe", 64);
     node.shell("mkdir -p etcd/member/snap && touch etcd/member/snap/db", 0);

@@ -166,6 +166,7 @@ impl Client {
         let timeout = timeout.min(TIMEOUT_MAX);
         let uses_tls = urls.iter().any(|url| url.starts_with(HTTPS));
         let http = reqwest::Client::builder()
+            .http1_only()
             .no_proxy()
             .resolve_to_addrs("localhost", &LOCALHOST)
             .redirect(reqwest::redirect::Policy::none())

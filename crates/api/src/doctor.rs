@@ -149,7 +149,7 @@ pub struct Report {
     pub memory_used_bytes: Option<u64>,
     /// Its memory limit.
     pub memory_max_bytes: u64,
-    /// Why its last scheduled backup has failed, while it leads.
+    /// Why its last scheduled backup, or its check of `backup_dir`, has failed.
     pub backup_error: Option<String>,
     /// How far back its history reaches; null if it has no changes.
     pub history_age_ms: Option<u64>,

@@ -9,6 +9,7 @@
 pub mod docgen;
 pub mod legacy_env;
 pub mod load;
+mod location;
 pub mod options;
 pub mod validate;
 
@@ -19,6 +20,8 @@ use std::time::Duration;
 
 use bitacora_types::{NodeName, NodeUrl, format_duration};
 use serde::{Deserialize, Serialize};
+
+pub use self::location::{Location, Provider};
 
 /// All options of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,7 +91,7 @@ impl Config {
 
     /// The options of which only the leader's value applies, with their values.
     pub fn leader_decided_options(&self) -> BTreeMap<String, String> {
-        let BackupConfig { dir, interval, kept } = &self.backups;
+        let BackupConfig { dir, interval, kept, .. } = &self.backups;
         // Each node may reach the same directory at another path.
         let dir = if dir.is_some() { "set" } else { "not set" }.to_owned();
         let confirmations = self.legacy_min_acks.unwrap_or_default();
@@ -223,11 +226,13 @@ pub struct LimitsConfig {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupConfig {
     /// `backup_dir`. `None`: no backups.
-    pub dir: Option<PathBuf>,
+    pub dir: Option<Location>,
     /// `backup_interval`.
     pub interval: Duration,
     /// `backups_kept`.
     pub kept: u64,
+    /// `restore_from`. `None`: a new cluster is empty.
+    pub restore_from: Option<Location>,
 }
 
 /// Diagnostic output.
@@ -342,7 +347,7 @@ impl Default for LimitsConfig {
 
 impl Default for BackupConfig {
     fn default() -> Self {
-        Self { dir: None, interval: Duration::from_hours(1), kept: 24 }
+        Self { dir: None, interval: Duration::from_hours(1), kept: 24, restore_from: None }
     }
 }
 
@@ -393,10 +398,7 @@ pub fn parse_path(text: &str) -> Result<PathBuf, String> {
         return Err("expected a path, found a zero byte".to_owned());
     }
     if text.contains("://") {
-        return Err(format!(
-            "expected a path, found the URL {text:?}. Object storage is not supported: use local \
-             files, and copy them"
-        ));
+        return Err("expected a local path, found a URL".to_owned());
     }
     Ok(text.into())
 }

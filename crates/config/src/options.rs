@@ -17,8 +17,8 @@ use bytesize::ByteSize;
 
 use self::OptionKind::{Number, Size, Switch, Text, Time};
 use super::{
-    BackupConfig, InsecureMode, JoinAs, LimitsConfig, LogConfig, LogFormat, Peer, TelemetryConfig,
-    TimingConfig,
+    BackupConfig, InsecureMode, JoinAs, LimitsConfig, Location, LogConfig, LogFormat, Peer,
+    TelemetryConfig, TimingConfig,
 };
 
 /// One option.
@@ -259,14 +259,21 @@ pub const OPTIONS: &[OptionSpec] = &[
     row("drain_timeout", "\"10s\"", "DURATION",
         Time(1, HOUR_MS, |draft, time| draft.limits.drain_timeout = time),
         "Grace period for in-flight requests after SIGTERM."),
-    row("backup_dir", "\"\"", "DIRECTORY", Text(set_backup_dir),
-        "Directory for scheduled backups, written by the leader. Empty: no backups. Set it on all \
-         nodes: to a shared directory, or to one on another disk than data_dir."),
+    row("backup_dir", "\"\"", "DIRECTORY|URL",
+        Text(|draft, text| { draft.backups.dir = optional_location(text)?; Ok(()) }),
+        "Folder for scheduled backups, written by the leader: s3://BUCKET/PATH, gs://BUCKET/PATH, \
+         az://CONTAINER/PATH, or a directory on another disk than data_dir. Set it on all nodes. \
+         Empty: no backups."),
     row("backup_interval", "\"1h\"", "DURATION",
         Time(1000, 8760 * HOUR_MS, |draft, time| draft.backups.interval = time),
         "Interval between backups. A backup is skipped if nothing has changed."),
     row("backups_kept", "24", "backups", Number(1, 1_000_000, |draft, n| draft.backups.kept = n),
         "Number of backups to retain in backup_dir. Older ones of this cluster are deleted."),
+    row("restore_from", "\"\"", "PATH|URL",
+        Text(|draft, text| { draft.backups.restore_from = optional_location(text)?; Ok(()) }),
+        "A new cluster starts from this backup or etcd snapshot, or from the newest good backup in \
+         this folder. Used only if all initial members are present and empty. If it is backup_dir \
+         and has no files, the cluster starts empty. After any error, the nodes wait."),
     row("log_level", "\"info\"", "LEVEL", Text(set_log_level),
         "Minimum log level: error, warn, info, debug or trace. \
          A module can have its own level: info,bitacora_consensus=debug."),
@@ -374,9 +381,8 @@ fn set_insecure(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn set_backup_dir(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
-    draft.backups.dir = Some(crate::parse_path(text)?).filter(|_| !text.is_empty());
-    Ok(())
+fn optional_location(text: &str) -> Result<Option<Location>, String> {
+    Some(text).filter(|text| !text.is_empty()).map(str::parse).transpose()
 }
 
 fn set_log_level(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {

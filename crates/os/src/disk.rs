@@ -154,6 +154,12 @@ pub fn check_free_space(disk: &dyn Disk, dir: &Path, needed_bytes: u64) -> io::R
     if space.free >= needed_bytes { Ok(()) } else { Err(no_space_error(needed_bytes, space.free)) }
 }
 
+/// From now on, only this user can read the files that this process creates. For libraries that
+/// take no file mode.
+pub fn make_new_files_private() {
+    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+}
+
 /// Writes a file of `length` bytes under a temporary name, and syncs it. Replaces an existing file.
 /// An incomplete file is removed. Blocks.
 pub fn write_temp_file(

@@ -244,7 +244,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
             WRITE_ERRORS,
             &[Compacted, LeaseNotFound, RecordNotFound, TxnFailed, UndoRefused],
         ]),
-    get("/v1/backup", Admin, handler!(backup::backup), "The state of this node, as a file")
+    get("/v1/backup", ReadAllKeys, handler!(backup::backup), "The state of this node, as a file")
         .class(LongLived)
         .query(backup::BACKUP_PARAMS)
         .responses(&[(200, BYTES, "Bytes")])

@@ -405,8 +405,9 @@ fn memory_high(_: &MemberReport, report: &Report) -> CheckResult {
 fn backup_failed(_: &MemberReport, report: &Report) -> CheckResult {
     Some(Warning.finding(
         "backup_failed",
-        format!("its last scheduled backup has failed: {}", report.backup_error.as_ref()?),
-        "check that backup_dir is writable and has space; the node tries again each minute",
+        format!("it cannot write scheduled backups: {}", report.backup_error.as_ref()?),
+        "check that backup_dir is reachable and writable with the credentials of this node, and \
+         has space; the node tries again each minute",
     ))
 }
 

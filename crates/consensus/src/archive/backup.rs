@@ -250,19 +250,23 @@ pub fn verify(reader: impl Read) -> Result<BackupSummary, BackupError> {
 }
 
 /// Like [`verify`], for the chunks of a backup.
-pub fn verify_chunks(chunks: impl Iterator<Item = io::Result<Bytes>>) -> Result<(), BackupError> {
+pub fn verify_chunks(
+    chunks: impl Iterator<Item = io::Result<Bytes>>,
+) -> Result<BackupSummary, BackupError> {
     struct ChunkReader<I>(Bytes, I);
 
     impl<I: Iterator<Item = io::Result<Bytes>>> Read for ChunkReader<I> {
         fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-            if self.0.is_empty() {
-                self.0 = self.1.next().transpose()?.unwrap_or_default();
+            while self.0.is_empty()
+                && let Some(chunk) = self.1.next()
+            {
+                self.0 = chunk?;
             }
             (&mut self.0).reader().read(buffer)
         }
     }
 
-    verify(ChunkReader(Bytes::new(), chunks)).map(drop)
+    verify(ChunkReader(Bytes::new(), chunks))
 }
 
 /// Returns the header, and its length in bytes.

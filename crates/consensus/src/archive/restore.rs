@@ -87,6 +87,17 @@ pub fn create_storage(os: &Os, data_dir: &Path) -> std::io::Result<Storage> {
 /// Returns an error if the log, the snapshot or the identity cannot be written.
 pub fn restore(
     os: &Os,
+    content: (&State, Import<'_>),
+    target: &RestoreTarget<'_>,
+) -> Result<Identity, StartError> {
+    let identity = write_files(os, content, target)?;
+    identity::save(&*os.disk, target.data_dir, &identity)?;
+    Ok(identity)
+}
+
+/// Like [`restore`], but the caller saves the identity.
+pub fn write_files(
+    os: &Os,
     (state, values): (&State, Import<'_>),
     target: &RestoreTarget<'_>,
 ) -> Result<Identity, StartError> {
@@ -112,7 +123,6 @@ pub fn restore(
     let (last, mut state) = (Position { term, index: target.index }, state.clone());
     state.start_new_cluster(last);
     write_initial_files(os, node, last, (&state.view(), values))?;
-    identity::save(&*os.disk, target.data_dir, &identity)?;
     Ok(identity)
 }
 

@@ -14,6 +14,7 @@
 //! - A node with an identity never accepts another one.
 //! - A node with an empty disk never bootstraps a cluster with a node that already belongs to
 //!   one.
+//! - A [`Restore`] runs only where a bootstrap would, and if it fails, no bootstrap follows.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -32,6 +33,8 @@ use crate::identity::{self, Identity, IdentityError, InitialMember, MemberRecord
 
 /// Pause before absent members are asked again.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Pause after a restore that has failed.
+const RESTORE_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long a node waits before it trusts DNS that others do not run. Kubernetes caches for 30 s.
 const ABSENCE_WAIT: Duration = Duration::from_secs(45);
 /// How long a probe may take, and how long its result counts.
@@ -76,6 +79,16 @@ pub enum BootstrapError {
 
 /// What a node without an identity is waiting for, as text.
 pub type BootstrapProgress = watch::Receiver<String>;
+
+/// Starts a cluster of one from a backup, which the other initial members then join.
+pub trait Restore: Sync {
+    /// Fills the empty data directory, except for the identity. Returns that identity, `None` if
+    /// the cluster may start empty, or why it must wait.
+    fn write_files(&self) -> BoxFuture<Result<Option<Identity>, String>>;
+
+    /// Keeps these files if the directory now has an identity, and otherwise removes them.
+    fn finish(&self) -> Result<(), IdentityError>;
+}
 
 /// A node that has just started needs a moment to find its bootstrap node.
 const LOOKUP_GRACE: Duration = Duration::from_secs(3);
@@ -176,27 +189,36 @@ impl Bootstrapper {
     ///
     /// # Errors
     /// Returns an error if waiting cannot help: see [`BootstrapError`].
-    pub async fn acquire_identity(&self) -> Result<Identity, BootstrapError> {
+    pub async fn acquire_identity(
+        &self,
+        restore: Option<&dyn Restore>,
+    ) -> Result<Identity, BootstrapError> {
         let mut joined = self.joined.subscribe();
         // All branches are cancel-safe: what `find_cluster` has done is on disk or can be repeated,
         // and `wait_for` has no side effects.
         tokio::select! {
-            found = self.find_cluster() => found,
+            found = self.find_cluster(restore) => found,
             assigned = assigned_identity(&mut joined) => Ok(assigned),
         }
     }
 
-    async fn find_cluster(&self) -> Result<Identity, BootstrapError> {
+    async fn find_cluster(
+        &self,
+        restore: Option<&dyn Restore>,
+    ) -> Result<Identity, BootstrapError> {
         loop {
-            if let Some(identity) = self.bootstrap_or_join().await? {
+            if let Some(identity) = self.bootstrap_or_join(restore).await? {
                 return Ok(identity);
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    /// `None` if the cluster that this node was joining is gone.
-    async fn bootstrap_or_join(&self) -> Result<Option<Identity>, BootstrapError> {
+    /// `None` if the cluster that this node was joining is gone, or the restore has failed.
+    async fn bootstrap_or_join(
+        &self,
+        restore: Option<&dyn Restore>,
+    ) -> Result<Option<Identity>, BootstrapError> {
         let me = (self.config.name.clone(), self.config.advertise.clone());
         let members = match &self.config.bootstrap {
             Bootstrap::SingleNode => vec![me],
@@ -239,8 +261,54 @@ impl Bootstrapper {
             Bootstrap::Join(urls) => return self.wait_to_join(urls).await,
         };
         let identity = self.generate_identity(members);
-        self.persist_identity(&identity)?;
-        Ok(Some(identity))
+        let Some(restore) = restore else {
+            self.persist_identity(&identity)?;
+            return Ok(Some(identity));
+        };
+        let restored = self.restore_or_bootstrap(restore, identity).await;
+        restore.finish()?;
+        restored
+    }
+
+    /// `empty` is the identity for a cluster without a backup. `None`: discovery must start again.
+    async fn restore_or_bootstrap(
+        &self,
+        restore: &dyn Restore,
+        empty: Identity,
+    ) -> Result<Option<Identity>, BootstrapError> {
+        self.set_progress("starting: restoring a backup from restore_from");
+        let restored = match restore.write_files().await {
+            Ok(restored) => restored,
+            Err(reason) => {
+                self.set_progress(&reason);
+                tracing::error!(event = "restore_failed", "{reason}");
+                tokio::time::sleep(RESTORE_RETRY_DELAY).await;
+                return Ok(None);
+            }
+        };
+        // A restore takes long enough for the other members to get their old disks back.
+        let others = empty.members.iter().filter(|it| it.node != empty.node);
+        let expect =
+            |it: &InitialMember| ExpectedPeer { url: it.url.clone(), name: Some(it.name.clone()) };
+        let others: Vec<_> = others.map(expect).collect();
+        let optional_peers = match &self.config.bootstrap {
+            Bootstrap::Static { join_urls, .. } => join_urls.as_slice(),
+            _ => &[],
+        };
+        if let DiscoveryResult::ExistingCluster(_) =
+            self.discover_peers(&others, optional_peers).await?
+        {
+            return Ok(None);
+        }
+        self.persist_identity(restored.as_ref().unwrap_or(&empty))?;
+        if restored.is_some() {
+            tracing::warn!(
+                event = "restored",
+                "this is a new cluster from a backup: later writes are missing, and tokens that \
+                 were revoked later are valid again"
+            );
+        }
+        Ok(restored.or(Some(empty)))
     }
 
     fn generate_identity(&self, members: Vec<(NodeName, NodeUrl)>) -> Identity {
@@ -603,7 +671,7 @@ mod tests {
             let nodes: Vec<_> =
                 (1..).zip(modes).map(|(at, mode)| (at, self.add_empty_node(at, mode))).collect();
             let start = |(at, node): (u16, Arc<Bootstrapper>)| async move {
-                let identity = node.acquire_identity().await.unwrap();
+                let identity = node.acquire_identity(None).await.unwrap();
                 self.register(5000 + at, UninitializedNode(identity.clone(), node.me.instance));
                 if identity.is_bootstrap_node {
                     distribute_identities(&identity, self, |_| {}).await;
@@ -725,7 +793,7 @@ mod tests {
                 [Bootstrap::LegacyFollower(own.clone()), Bootstrap::Join(vec![own.clone(), url(2)])]
             {
                 let node = FakeNetwork::default().add_empty_node(2, mode);
-                let refused = node.acquire_identity().await.unwrap_err().to_string();
+                let refused = node.acquire_identity(None).await.unwrap_err().to_string();
                 assert!(refused.contains(&format!("{own} is this node itself")), "{refused}");
             }
             // If there are other addresses too, its own address does no harm.
@@ -759,7 +827,8 @@ mod tests {
                 network.add_empty_node(1, modes[0].clone()),
                 network.add_empty_node(2, modes[1].clone()),
             );
-            let ended = async { tokio::join!(one.acquire_identity(), two.acquire_identity()) };
+            let ended =
+                async { tokio::join!(one.acquire_identity(None), two.acquire_identity(None)) };
             assert!(tokio::time::timeout(2 * LOOKUP_GRACE, ended).await.is_err());
             for (node, said) in [(&one, first), (&two, second)] {
                 let says = node.progress_text().borrow().clone();

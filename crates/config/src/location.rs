@@ -1,0 +1,119 @@
+//! Where backups are: a local path, or a URL of object storage.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+/// A file or a folder.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Location {
+    Local(PathBuf),
+    /// `path` has no slash at either end, and is empty for the whole bucket.
+    Remote {
+        provider: Provider,
+        bucket: String,
+        path: String,
+    },
+}
+
+/// A kind of object storage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Provider {
+    S3,
+    Gcs,
+    Azure,
+}
+
+impl Provider {
+    const fn scheme(self) -> &'static str {
+        match self {
+            Self::S3 => "s3",
+            Self::Gcs => "gs",
+            Self::Azure => "az",
+        }
+    }
+}
+
+impl Location {
+    /// Whether this is `-`, for stdin or stdout.
+    pub fn is_stdio(&self) -> bool {
+        matches!(self, Self::Local(path) if path.as_os_str() == "-")
+    }
+
+    /// The folder that contains it, and its name there. `None` for a root.
+    pub fn split(&self) -> Option<(Self, &str)> {
+        match self {
+            Self::Local(path) => {
+                let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+                let parent = parent.unwrap_or(Path::new("."));
+                Some((Self::Local(parent.to_owned()), path.file_name()?.to_str()?))
+            }
+            Self::Remote { provider, bucket, path } => {
+                let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
+                let (provider, bucket, path) = (*provider, bucket.clone(), parent.to_owned());
+                (!name.is_empty()).then_some((Self::Remote { provider, bucket, path }, name))
+            }
+        }
+    }
+}
+
+impl FromStr for Location {
+    type Err = String;
+
+    /// The error does not quote a URL, which may have a password.
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (scheme, rest) = text.split_once(':').unwrap_or_default();
+        let providers = [Provider::S3, Provider::Gcs, Provider::Azure];
+        let provider = providers.into_iter().find(|it| it.scheme() == scheme);
+        if provider.is_none() && !text.contains("://") {
+            return crate::parse_path(text).map(Self::Local);
+        }
+        let rest = rest.strip_prefix("//").unwrap_or_default().trim_end_matches('/');
+        let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_valid = bucket.chars().all(|it| it.is_ascii_alphanumeric() || "-._".contains(it))
+            && !rest.split('/').any(|part| matches!(part, "" | "." | ".."))
+            && !path.contains(|it: char| it.is_control() || it == '?');
+        let provider = provider.filter(|_| is_valid).ok_or(
+            "expected a path, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH. The \
+             endpoint and the credentials belong in variables such as AWS_ENDPOINT_URL",
+        )?;
+        Ok(Self::Remote { provider, bucket: bucket.to_owned(), path: path.to_owned() })
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Local(path) => path.display().fmt(f),
+            Self::Remote { provider, bucket, path } => {
+                write!(f, "{}://{bucket}/{path}", provider.scheme())
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_location_splits_into_its_folder_and_its_name() {
+        let split = |text: &str| {
+            let location: Location = text.parse().unwrap();
+            location.split().map(|(folder, name)| format!("{folder} {name}"))
+        };
+        assert_eq!(split("s3://bucket/a/b/").unwrap(), "s3://bucket/a b");
+        assert_eq!(split("gs://bucket/a").unwrap(), "gs://bucket/ a");
+        assert_eq!(split("file").unwrap(), ". file");
+        assert_eq!([split("az://container/"), split("/")], [None, None]);
+    }
+
+    #[test]
+    fn other_urls_are_refused_without_their_password() {
+        for url in
+            ["s3://", "s3:/a/b", "s3://a//b", "s3://a/../b", "https://a/b", "s3://me:hunter2@a/b"]
+        {
+            assert!(!url.parse::<Location>().unwrap_err().contains("hunter2"), "{url}");
+        }
+    }
+}
