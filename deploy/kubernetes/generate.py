@@ -35,7 +35,7 @@ def find_helm():
 def render(helm, examples):
     """The text of each file, by name."""
     values = [f"--values={CHART}/values-{name}.yaml" for name in examples]
-    command = [helm, "template", "bitacora", CHART, "--kube-version=1.34.0", *values]
+    command = [helm, "template", "bitacora", CHART, "--kube-version=1.34.0", "--no-hooks", *values]
     rendered = subprocess.run(command, capture_output=True, text=True)
     if rendered.returncode:
         raise SystemExit(rendered.stderr)

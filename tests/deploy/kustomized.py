@@ -73,7 +73,8 @@ def environment(documents, pod):
     }
     env, known = {}, {}
     for source in container(stateful_set).get("envFrom", []):
-        env.update(find(documents, "ConfigMap", source["configMapRef"]["name"])["data"])
+        if "configMapRef" in source:
+            env.update(find(documents, "ConfigMap", source["configMapRef"]["name"])["data"])
     for one in container(stateful_set)["env"]:
         if "value" in one:
             # The kubelet replaces $(NAME) only by variables above it in `env`, not by those in

@@ -87,7 +87,7 @@ class Schemas:
 def options():
     """The environment variables for the binary's options."""
     text = (ROOT / "docs/reference/configuration.md").read_text()
-    return {f"BITACORA_{name.upper()}" for name in re.findall(r"^\| `(\w+)` \|", text, re.M)}
+    return {f"BITACORA_{name.upper()}" for name in re.findall(r"^\| `([a-z_]+)` \|", text, re.M)}
 
 
 def check_variables(documents):
@@ -369,6 +369,13 @@ def test_chart_with_all_values_under_another_name_is_consistent(schemas, tmp_pat
         "extraVolumes": [{"name": "clients", "configMap": {"name": "client-ca"}}],
         "extraVolumeMounts": [{"name": "clients", "mountPath": "/etc/clients"}],
         "monitoring": {"enabled": True},
+        "commonLabels": {"team": "storage"},
+        "podLabels": {"tier": "data"},
+        "affinity": {"nodeAffinity": {}},
+        "service": {"type": "NodePort", "annotations": {"a": "b"}},
+        "serviceAccount": {"annotations": {"a": "b"}},
+        "extraEnv": [{"name": "BITACORA_HISTORY_MAX_AGE", "value": "7d"}],
+        "backup": {"url": "s3://backups/orders", "existingSecret": "s3"},
     }
     (tmp_path / "values.yaml").write_text(yaml.safe_dump(values))
     arguments = [chart, "--kube-version=1.34.0", "--values", tmp_path / "values.yaml"]
@@ -381,6 +388,53 @@ def test_chart_with_all_values_under_another_name_is_consistent(schemas, tmp_pat
         check(documents)
     env = kustomized.environment(documents, "orders-bitacora-0")
     assert env["BITACORA_MEMORY_MAX_BYTES"] == str(1 << 30)
+    assert env["BITACORA_RESTORE_FROM"] == env["BITACORA_BACKUP_DIR"] == "s3://backups/orders"
+
+
+@pytest.fixture(scope="module")
+def render_subchart(tmp_path_factory):
+    generator = runpy.run_path(str(kustomized.DIRECTORY / "generate.py"))
+    helm, parent = generator["find_helm"](), tmp_path_factory.mktemp("parent")
+    subprocess.check_call([helm, "package", generator["CHART"], "-d", parent / "charts"])
+    dependency = {"name": "bitacora", "version": "*", "condition": "bitacora.enabled"}
+    chart = {"apiVersion": "v2", "name": "app", "version": "1.0.0", "dependencies": [dependency]}
+    (parent / "Chart.yaml").write_text(yaml.safe_dump(chart))
+
+    def render(release, **values):
+        command = [helm, "template", release, parent, "--kube-version=1.34.0", "--values=-"]
+        values = yaml.safe_dump({"bitacora": {"enabled": True, **values}})
+        return subprocess.run(command, input=values, capture_output=True, text=True)
+
+    return render
+
+
+@pytest.mark.parametrize("release", ["123", "true", "v1.2", "a" * 39 + "--" + "b" * 12])
+def test_subchart_with_one_replica_takes_any_release_name(render_subchart, release):
+    rendered = render_subchart(release, replicaCount=1, podSecurityContext={"enabled": False})
+    assert rendered.returncode == 0, rendered.stderr
+    documents = [one for one in yaml.safe_load_all(rendered.stdout) if one]
+    for metadata in (one["metadata"] for one in documents):
+        assert re.fullmatch(r"[a-z][-a-z0-9]{0,61}[a-z0-9]", metadata["name"])
+        assert metadata["labels"]["app.kubernetes.io/instance"] == release
+    stateful_set = kustomized.find(documents, "StatefulSet")
+    assert "runAsUser" not in rendered.stdout
+    stateful_set["metadata"]["namespace"] = "shop"
+    pod = f"{stateful_set['metadata']['name']}-0"
+    assert list(kustomized.initial_members(kustomized.environment(documents, pod))) == [pod]
+
+
+def test_chart_takes_the_options_of_a_node_and_refuses_mistakes(render_subchart):
+    fixed = {
+        f"BITACORA_{one}" for one in ["NODE_ID", "LISTEN", "ADVERTISE", "PEERS", "JOIN", "DATA_DIR"]
+    }
+    rendered = render_subchart("app", options=dict.fromkeys(options() - fixed, "x"))
+    assert rendered.returncode == 0, f"add new options to values.schema.json: {rendered.stderr}"
+    for word, values in {
+        "LEVL": {"options": {"BITACORA_LOG_LEVL": "info"}},
+        "replicaCount": {"replicaCount": 2},
+        "backup/url": {"backup": {"url": "s3:/backups/app"}},
+    }.items():
+        assert word in render_subchart("app", **values).stderr
 
 
 @each_overlay

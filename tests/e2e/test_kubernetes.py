@@ -15,6 +15,7 @@ import time
 import pytest
 
 import kube
+import s3
 from cluster import ROOT
 
 GUIDE = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/guides/kubernetes.md").read_text(), re.S)
@@ -314,10 +315,13 @@ def test_scale_from_three_to_five_and_back(installed):
         installed.values["replicaCount"] = 5
         installed.sh("apply")
         installed.wait_for_voters(5)
-        for count in (4, 3):
-            installed.values["replicaCount"] = count
-            installed.sh(guide("b cluster remove").replace("bitacora-4", f"bitacora-{count}"))
-            installed.wait_for_voters(count)
+        installed.values["replicaCount"] = 3
+        assert installed.cluster.run(installed.script("apply")).returncode
+        refusal = installed.sh("k logs job/bitacora-scale-check")
+        assert "bitacora-3" in refusal and "bitacora-4" in refusal
+        installed.wait_for_voters(5)
+        installed.sh(guide("b cluster remove"))
+        installed.wait_for_voters(3)
 
 
 def test_replace_the_disk_of_a_full_node(installed):
@@ -398,6 +402,66 @@ def test_backup_and_restore(installed):
     restored.wait_for_voters(3)
     restored.assert_stored(writes)
     installed.cluster.sh("kubectl delete namespace bitacora-restored --wait=false")
+
+
+def test_a_deleted_namespace_returns_from_its_backup_in_s3(local):
+    use_bitacora(local)
+    url = "http://10.77.0.1:9000"
+    variables = [f"{name}={value}" for name, value in s3.SERVER_ENV.items()]
+    local.spawn("s3", " ".join(["env", *variables, *s3.server_command("10.77.0.1:9000")]))
+    local.wait(f"on control {s3.CURL} -X PUT {url}/backups")
+    variables = [f"{name}={value}" for name, value in s3.client_env(url).items()]
+    (local.directory / "s3.env").write_text("\n".join(variables))
+    app = Installation(local, "from-s3")
+    app.values["backup"] = {"url": "s3://backups/prod", "interval": "2s", "existingSecret": "s3"}
+    install = f'kubectl create namespace "$NS"\nstore_secret\n{guide("s3.env")}apply'
+
+    def cluster_id():
+        return json.loads(app.sh("b status -o json"))["cluster_id"]
+
+    app.sh(f"rm -f cluster.secret; bitacora secret new --file cluster.secret\n{install}")
+    app.wait_for_voters(3)
+    token = app.sh("b token create app --read app/").strip()
+    app.sh("b put app/colour blue")
+    app.wait("b backup verify s3://backups/prod | grep -c ' 1 keys'")
+    app.sh('kubectl delete namespace "$NS"')
+    app.sh(install)
+    app.wait_for_voters(3)
+    address = app.sh("k get pod bitacora-2 -o jsonpath={.status.podIP}")
+    read = f"on control curl -sSfk --oauth2-bearer {token} https://{address}:5000/v1/kv/app/colour"
+    assert app.sh(read) == "blue"
+    app.sh(guide("helm test"))
+
+    def block_peers(action):
+        for pod in ("bitacora-1", "bitacora-2"):
+            rule = f"PREROUTING -s 10.244.{machine[-1]}.0/24 -p tcp --dport 5000 -j DROP"
+            local.sh(f"on {app.machine(pod)} iptables -t raw {action} {rule}")
+
+    before, machine = cluster_id(), app.machine("bitacora-0")
+    block_peers("-I")
+    try:
+        app.sh("k delete pvc data-bitacora-0 --wait=false; k delete pod bitacora-0")
+        app.wait("k logs bitacora-0 | grep -c 'all its members are present'")
+    finally:
+        block_peers("-D")
+    app.wait_for_voters(3)
+    assert cluster_id() == before
+    app.sh('kubectl delete namespace "$NS" --wait=false')
+    local.kill("s3")
+
+
+def test_one_replica_grows_to_three(cluster):
+    use_bitacora(cluster)
+    small = Installation(cluster, "small")
+    small.values |= {"replicaCount": 1, "service": {"port": 2379}}
+    small.sh(f"rm -f cluster.secret\n{guide('bitacora secret new')}apply")
+    small.wait_for_voters(1)
+    small.sh(f"b put colour blue\n{guide('helm test')}")
+    small.values["replicaCount"] = 3
+    small.sh("apply")
+    small.wait_for_voters(3)
+    assert small.sh("POD=bitacora-2 b get colour").strip() == "blue"
+    small.sh('kubectl delete namespace "$NS" --wait=false')
 
 
 @pytest.mark.parametrize(

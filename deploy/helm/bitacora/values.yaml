@@ -10,8 +10,14 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# At least 3. After you reduce it, run `bitacora cluster remove`.
+# The name of the StatefulSet and the service. Never change it later: that starts a new cluster.
+fullnameOverride: ""
+
+# 3 or 5, or 1 without fault tolerance. Before you reduce it, remove the members as the guide says.
 replicaCount: 3
+scaleCheck:
+  # A hook refuses an upgrade or a rollback that would delete the pod of a voter.
+  enabled: true
 
 # A Secret with the keys cluster.secret and ca.pem. You create it, so that no repository and no Helm
 # release contains it. Empty, for tests: the nodes need the option BITACORA_INSECURE=all.
@@ -21,13 +27,34 @@ existingSecret: bitacora
 options:
   BITACORA_LOG_FORMAT: json
   BITACORA_LOG_LEVEL: info
+# More variables, as in a container's `env`.
+extraEnv: []
+
+# Scheduled backups (docs/guides/backup.md).
+backup:
+  # s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH, or a directory in extraVolumeMounts that
+  # all pods share. Give each cluster its own. Empty: no backups.
+  url: ""
+  interval: 1h
+  kept: 24
+  # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID. With a workload identity, use
+  # serviceAccount.annotations instead.
+  existingSecret: ""
+
+# If all pods start with empty volumes, and one of the two URLs is set, the cluster starts from a backup.
+restore:
+  # Without it, a lost cluster returns empty, and its backups become the newest in backup.url.
+  enabled: true
+  # A backup, a snapshot of etcd, or a folder. Empty: the newest good backup in backup.url, and an
+  # empty cluster if that has no files.
+  url: ""
 
 # Set no CPU limit: a throttled leader looks like a failed one. A node sizes itself by the memory
 # limit: the index of keys may take a quarter of it (docs/reference/limits.md).
 resources:
   requests:
     cpu: 250m
-    memory: 256Mi
+    memory: 512Mi
     ephemeral-storage: 64Mi
   limits:
     memory: 1Gi
@@ -50,7 +77,41 @@ requireDistinct:
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
+affinity: {}
 podAnnotations: {}
+podLabels: {}
+# For all objects.
+commonLabels: {}
+
+podSecurityContext:
+  # Disable it on OpenShift, which assigns the user.
+  enabled: true
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+containerSecurityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+
+startupProbe: {periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 300}
+livenessProbe: {periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
+readinessProbe: {periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 3}
+
+# The service for clients. Clients outside of Kubernetes also need a network policy that admits them.
+service:
+  type: ClusterIP
+  # Clients of etcd may expect 2379.
+  port: 5000
+  annotations: {}
+
+serviceAccount:
+  annotations: {}
 
 # For the files of BITACORA_TLS_CERT, BITACORA_TLS_KEY and BITACORA_CLIENT_CA.
 extraVolumes: []
@@ -59,6 +120,9 @@ extraVolumeMounts: []
 networkPolicy:
   # Admits only pods with the label bitacora-client: "true".
   enabled: true
+  # With backups or a restore, nodes may connect to these ports of any address: the object store,
+  # and the metadata service for a workload identity.
+  objectStoragePorts: [443, 80]
 
 # A PodMonitor, alert rules and dashboards. Needs the Prometheus operator and Grafana's sidecar.
 monitoring:

@@ -7,13 +7,13 @@ metadata:
   name: bitacora
   labels:
     app.kubernetes.io/name: bitacora
-    app.kubernetes.io/instance: bitacora
+    app.kubernetes.io/instance: "bitacora"
     app.kubernetes.io/component: node
 spec:
   podSelector:
     matchLabels:
       app.kubernetes.io/name: bitacora
-      app.kubernetes.io/instance: bitacora
+      app.kubernetes.io/instance: "bitacora"
       app.kubernetes.io/component: node
   policyTypes: [Ingress, Egress]
   ingress:
@@ -21,7 +21,7 @@ spec:
         - podSelector:
             matchLabels:
               app.kubernetes.io/name: bitacora
-              app.kubernetes.io/instance: bitacora
+              app.kubernetes.io/instance: "bitacora"
               app.kubernetes.io/component: node
         # Clients in this namespace.
         - podSelector:
@@ -42,7 +42,7 @@ spec:
         - podSelector:
             matchLabels:
               app.kubernetes.io/name: bitacora
-              app.kubernetes.io/instance: bitacora
+              app.kubernetes.io/instance: "bitacora"
               app.kubernetes.io/component: node
       ports:
         - port: http

@@ -5,7 +5,7 @@ metadata:
   name: bitacora
   labels:
     app.kubernetes.io/name: bitacora
-    app.kubernetes.io/instance: bitacora
+    app.kubernetes.io/instance: "bitacora"
     app.kubernetes.io/component: node
 spec:
   # Correct for three and for five nodes. A fixed minAvailable would be wrong after the cluster
@@ -18,5 +18,5 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: bitacora
-      app.kubernetes.io/instance: bitacora
+      app.kubernetes.io/instance: "bitacora"
       app.kubernetes.io/component: node

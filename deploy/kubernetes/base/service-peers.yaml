@@ -7,7 +7,7 @@ metadata:
   name: bitacora-peers
   labels:
     app.kubernetes.io/name: bitacora
-    app.kubernetes.io/instance: bitacora
+    app.kubernetes.io/instance: "bitacora"
     app.kubernetes.io/component: peers
 spec:
   clusterIP: None
@@ -15,7 +15,7 @@ spec:
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: bitacora
-    app.kubernetes.io/instance: bitacora
+    app.kubernetes.io/instance: "bitacora"
     app.kubernetes.io/component: node
   ports:
     - name: http

@@ -6,13 +6,16 @@ metadata:
   name: bitacora
   labels:
     app.kubernetes.io/name: bitacora
-    app.kubernetes.io/instance: bitacora
+    app.kubernetes.io/instance: "bitacora"
     app.kubernetes.io/component: clients
 spec:
+  type: ClusterIP
   selector:
     app.kubernetes.io/name: bitacora
-    app.kubernetes.io/instance: bitacora
+    app.kubernetes.io/instance: "bitacora"
     app.kubernetes.io/component: node
+    # Without this label, a pod that is about to be removed gets no more clients.
+    bitacora-serving: "true"
   ports:
     - name: http
       port: 5000

@@ -6,6 +6,6 @@ metadata:
   name: bitacora
   labels:
     app.kubernetes.io/name: bitacora
-    app.kubernetes.io/instance: bitacora
+    app.kubernetes.io/instance: "bitacora"
     app.kubernetes.io/component: node
 automountServiceAccountToken: false

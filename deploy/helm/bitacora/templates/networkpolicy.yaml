@@ -50,4 +50,10 @@ spec:
           protocol: UDP
         - port: 53
           protocol: TCP
+    {{- if print .Values.backup.url .Values.restore.url .Values.options.BITACORA_BACKUP_DIR .Values.options.BITACORA_RESTORE_FROM | contains "://" }}
+    {{- range .Values.networkPolicy.objectStoragePorts }}
+    - ports:
+        - port: {{ . }}
+    {{- end }}
+    {{- end }}
 {{- end }}

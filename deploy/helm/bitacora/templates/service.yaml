@@ -5,11 +5,18 @@ metadata:
   name: {{ include "bitacora.name" . }}
   labels:
     {{- include "bitacora.labels" (list . "clients") | nindent 4 }}
+  {{- with .Values.service.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
+  type: {{ .Values.service.type }}
   selector:
     {{- include "bitacora.selector" . | nindent 4 }}
+    # Without this label, a pod that is about to be removed gets no more clients.
+    bitacora-serving: "true"
   ports:
     - name: http
-      port: 5000
+      port: {{ .Values.service.port }}
       targetPort: http
       appProtocol: https

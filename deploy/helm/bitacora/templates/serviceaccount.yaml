@@ -5,4 +5,8 @@ metadata:
   name: {{ include "bitacora.name" . }}
   labels:
     {{- include "bitacora.labels" (list . "node") | nindent 4 }}
+  {{- with .Values.serviceAccount.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 automountServiceAccountToken: false

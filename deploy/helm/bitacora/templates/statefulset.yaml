@@ -1,5 +1,6 @@
 {{- $name := include "bitacora.name" . -}}
 {{- $scheme := empty .Values.existingSecret | ternary "HTTP" "HTTPS" -}}
+{{- $initialMembers := int (min 3 .Values.replicaCount) -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -8,7 +9,7 @@ metadata:
     {{- include "bitacora.labels" (list . "node") | nindent 4 }}
 spec:
   serviceName: {{ $name }}-peers
-  # To change the number: docs/guides/kubernetes.md. After you reduce it, run `bitacora cluster remove`.
+  # To change the number: docs/guides/kubernetes.md. Remove the members before you reduce it.
   replicas: {{ .Values.replicaCount }}
   # Starts all pods at once. The initial members bootstrap the cluster together, and none is ready
   # before that.
@@ -34,6 +35,10 @@ spec:
     metadata:
       labels:
         {{- include "bitacora.selector" . | nindent 8 }}
+        bitacora-serving: "true"
+        {{- with merge (dict) .Values.podLabels .Values.commonLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       annotations:
         kubectl.kubernetes.io/default-container: bitacora
         checksum/options: {{ toJson .Values.options | sha256sum }}
@@ -42,7 +47,7 @@ spec:
         {{- end }}
     spec:
       serviceAccountName: {{ $name }}
-      {{- range $field := list "imagePullSecrets" "nodeSelector" "priorityClassName" "tolerations" }}
+      {{- range $field := list "affinity" "imagePullSecrets" "nodeSelector" "priorityClassName" "tolerations" }}
       {{- with get $.Values $field }}
       {{- dict $field . | toYaml | nindent 6 }}
       {{- end }}
@@ -54,14 +59,7 @@ spec:
       enableServiceLinks: false
       # Longer than the preStop hook below and drain_timeout together.
       terminationGracePeriodSeconds: 60
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
+      {{- include "bitacora.podSecurityContext" . | nindent 6 }}
       topologySpreadConstraints:
         # If a machine of its own is required, the pod of a drained machine waits for a free one. If
         # it moved to a machine with another node, it would stay there after the drain, and a
@@ -76,6 +74,10 @@ spec:
           envFrom:
             - configMapRef:
                 name: {{ $name }}
+            {{- with .Values.backup.existingSecret }}
+            - secretRef:
+                name: {{ . | quote }}
+            {{- end }}
           # $(NAME) works only for variables defined above it.
           env:
             - name: POD_NAME
@@ -96,22 +98,23 @@ spec:
             {{- end }}
             - name: BITACORA_ADVERTISE
               value: http://$(POD_NAME).{{ $name }}-peers.$(POD_NAMESPACE).svc:5000
-            # The initial members of the cluster, used once at the first start. Never change this
-            # list, not even when the cluster grows: pods that are not in it join the cluster.
+            # The initial members of the cluster, used only while their volumes are empty. The list
+            # need not grow with the cluster: pods that are not in it join the cluster.
             - name: BITACORA_PEERS
               value: "\
-                {{ $name }}-0={{ include "bitacora.url" (list . 0) }},\
-                {{ $name }}-1={{ include "bitacora.url" (list . 1) }},\
-                {{ $name }}-2={{ include "bitacora.url" (list . 2) }}"
+                {{ $name }}-0={{ include "bitacora.url" (list . 0) }}
+                {{- range untilStep 1 $initialMembers 1 }},\
+                {{ $name }}-{{ . }}={{ include "bitacora.url" (list $ .) }}
+                {{- end }}"
             # The first address is the service for clients: pods that are not initial members join
-            # through it. The others are pods 3 and 4, which need not exist. The initial members
+            # through it. The others are the later pods, which need not exist. The initial members
             # query them before they bootstrap a cluster. If all initial members lost their volumes
             # while these pods still run, the cluster still exists, and a second one must not be
             # bootstrapped.
             - name: BITACORA_JOIN
               value: "\
-                http://{{ $name }}.$(POD_NAMESPACE).svc:5000
-                {{- range untilStep 3 (int (max 5 .Values.replicaCount)) 1 }},\
+                http://{{ $name }}.$(POD_NAMESPACE).svc:{{ .Values.service.port }}
+                {{- range untilStep $initialMembers (int (max 5 .Values.replicaCount)) 1 }},\
                 {{ include "bitacora.url" (list $ .) }}
                 {{- end }}"
             - name: BITACORA_DATA_DIR
@@ -122,14 +125,26 @@ spec:
               value: bitacora
             - name: OTEL_RESOURCE_ATTRIBUTES
               value: service.namespace=$(POD_NAMESPACE),k8s.namespace.name=$(POD_NAMESPACE),k8s.pod.name=$(POD_NAME)
+            {{- if .Values.backup.url }}
+            - name: BITACORA_BACKUP_DIR
+              value: {{ .Values.backup.url | quote }}
+            - name: BITACORA_BACKUP_INTERVAL
+              value: {{ .Values.backup.interval | quote }}
+            - name: BITACORA_BACKUPS_KEPT
+              value: {{ int .Values.backup.kept | quote }}
+            {{- end }}
+            {{- with and .Values.restore.enabled (.Values.restore.url | default .Values.backup.url) }}
+            - name: BITACORA_RESTORE_FROM
+              value: {{ quote . }}
+            {{- end }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           ports:
             - name: http
               containerPort: 5000
           securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
+            {{- toYaml .Values.containerSecurityContext | nindent 12 }}
           # A node does not respond while it replays its log at startup. It has ten minutes for
           # that, and the other probes start afterwards. A node that waits for other initial members
           # does respond, so it is not restarted. The kubelet does not verify certificates.
@@ -138,9 +153,7 @@ spec:
               path: /livez
               port: http
               scheme: {{ $scheme }}
-            periodSeconds: 2
-            timeoutSeconds: 2
-            failureThreshold: 300
+            {{- toYaml .Values.startupProbe | nindent 12 }}
           # Checks only that the process works, not that there is a majority: a restart would not
           # bring back other nodes.
           livenessProbe:
@@ -148,9 +161,7 @@ spec:
               path: /livez
               port: http
               scheme: {{ $scheme }}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
+            {{- toYaml .Values.livenessProbe | nindent 12 }}
           # A ready node has caught up and has a leader with a quorum. The service `bitacora`
           # sends clients only to ready nodes. With `bootstrap=true`, a new node is also ready if the
           # other initial members cannot start, so that a rollout goes on to correct them.
@@ -159,9 +170,7 @@ spec:
               path: /readyz?bootstrap=true
               port: http
               scheme: {{ $scheme }}
-            periodSeconds: 2
-            timeoutSeconds: 2
-            failureThreshold: 3
+            {{- toYaml .Values.readinessProbe | nindent 12 }}
           lifecycle:
             # Runs before SIGTERM, while the node still serves requests. First it transfers
             # leadership to another node, with the admin token of the cluster secret. Then the node

@@ -5,12 +5,12 @@ metadata:
   name: bitacora
   labels:
     app.kubernetes.io/name: bitacora
-    app.kubernetes.io/instance: bitacora
+    app.kubernetes.io/instance: "bitacora"
     app.kubernetes.io/component: node
 spec:
   $patch: replace
   serviceName: bitacora-peers
-  # To change the number: docs/guides/kubernetes.md. After you reduce it, run `bitacora cluster remove`.
+  # To change the number: docs/guides/kubernetes.md. Remove the members before you reduce it.
   replicas: 3
   # Starts all pods at once. The initial members bootstrap the cluster together, and none is ready
   # before that.
@@ -32,14 +32,15 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: bitacora
-      app.kubernetes.io/instance: bitacora
+      app.kubernetes.io/instance: "bitacora"
       app.kubernetes.io/component: node
   template:
     metadata:
       labels:
         app.kubernetes.io/name: bitacora
-        app.kubernetes.io/instance: bitacora
+        app.kubernetes.io/instance: "bitacora"
         app.kubernetes.io/component: node
+        bitacora-serving: "true"
       annotations:
         kubectl.kubernetes.io/default-container: bitacora
     spec:
@@ -52,11 +53,11 @@ spec:
       # Longer than the preStop hook below and drain_timeout together.
       terminationGracePeriodSeconds: 60
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
         seccompProfile:
           type: RuntimeDefault
       topologySpreadConstraints:
@@ -70,7 +71,7 @@ spec:
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: bitacora
-              app.kubernetes.io/instance: bitacora
+              app.kubernetes.io/instance: "bitacora"
               app.kubernetes.io/component: node
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
@@ -79,7 +80,7 @@ spec:
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: bitacora
-              app.kubernetes.io/instance: bitacora
+              app.kubernetes.io/instance: "bitacora"
               app.kubernetes.io/component: node
       containers:
         - name: bitacora
@@ -105,15 +106,15 @@ spec:
               value: 0.0.0.0:5000
             - name: BITACORA_ADVERTISE
               value: http://$(POD_NAME).bitacora-peers.$(POD_NAMESPACE).svc:5000
-            # The initial members of the cluster, used once at the first start. Never change this
-            # list, not even when the cluster grows: pods that are not in it join the cluster.
+            # The initial members of the cluster, used only while their volumes are empty. The list
+            # need not grow with the cluster: pods that are not in it join the cluster.
             - name: BITACORA_PEERS
               value: "\
                 bitacora-0=http://bitacora-0.bitacora-peers.$(POD_NAMESPACE).svc:5000,\
                 bitacora-1=http://bitacora-1.bitacora-peers.$(POD_NAMESPACE).svc:5000,\
                 bitacora-2=http://bitacora-2.bitacora-peers.$(POD_NAMESPACE).svc:5000"
             # The first address is the service for clients: pods that are not initial members join
-            # through it. The others are pods 3 and 4, which need not exist. The initial members
+            # through it. The others are the later pods, which need not exist. The initial members
             # query them before they bootstrap a cluster. If all initial members lost their volumes
             # while these pods still run, the cluster still exists, and a second one must not be
             # bootstrapped.
@@ -135,9 +136,10 @@ spec:
               containerPort: 5000
           securityContext:
             allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
             capabilities:
-              drop: [ALL]
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
           # A node does not respond while it replays its log at startup. It has ten minutes for
           # that, and the other probes start afterwards. A node that waits for other initial members
           # does respond, so it is not restarted. The kubelet does not verify certificates.
@@ -146,9 +148,9 @@ spec:
               path: /livez
               port: http
               scheme: HTTP
+            failureThreshold: 300
             periodSeconds: 2
             timeoutSeconds: 2
-            failureThreshold: 300
           # Checks only that the process works, not that there is a majority: a restart would not
           # bring back other nodes.
           livenessProbe:
@@ -156,9 +158,9 @@ spec:
               path: /livez
               port: http
               scheme: HTTP
+            failureThreshold: 6
             periodSeconds: 10
             timeoutSeconds: 5
-            failureThreshold: 6
           # A ready node has caught up and has a leader with a quorum. The service `bitacora`
           # sends clients only to ready nodes. With `bootstrap=true`, a new node is also ready if the
           # other initial members cannot start, so that a rollout goes on to correct them.
@@ -167,9 +169,9 @@ spec:
               path: /readyz?bootstrap=true
               port: http
               scheme: HTTP
+            failureThreshold: 3
             periodSeconds: 2
             timeoutSeconds: 2
-            failureThreshold: 3
           lifecycle:
             # Runs before SIGTERM, while the node still serves requests. First it transfers
             # leadership to another node, with the admin token of the cluster secret. Then the node

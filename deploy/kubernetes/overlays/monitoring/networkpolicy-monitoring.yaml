@@ -6,13 +6,13 @@ metadata:
   name: bitacora-monitoring
   labels:
     app.kubernetes.io/name: bitacora
-    app.kubernetes.io/instance: bitacora
+    app.kubernetes.io/instance: "bitacora"
     app.kubernetes.io/component: metrics
 spec:
   podSelector:
     matchLabels:
       app.kubernetes.io/name: bitacora
-      app.kubernetes.io/instance: bitacora
+      app.kubernetes.io/instance: "bitacora"
       app.kubernetes.io/component: node
   policyTypes: [Ingress, Egress]
   ingress:

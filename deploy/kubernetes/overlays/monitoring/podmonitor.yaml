@@ -6,14 +6,14 @@ metadata:
   name: bitacora
   labels:
     app.kubernetes.io/name: bitacora
-    app.kubernetes.io/instance: bitacora
+    app.kubernetes.io/instance: "bitacora"
     app.kubernetes.io/component: metrics
     release: kube-prometheus-stack
 spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: bitacora
-      app.kubernetes.io/instance: bitacora
+      app.kubernetes.io/instance: "bitacora"
       app.kubernetes.io/component: node
   # A node has about a thousand samples. Ten times as many are a bug, which must not overload
   # Prometheus.

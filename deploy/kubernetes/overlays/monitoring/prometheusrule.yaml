@@ -5,7 +5,7 @@ metadata:
   name: bitacora
   labels:
     app.kubernetes.io/name: bitacora
-    app.kubernetes.io/instance: bitacora
+    app.kubernetes.io/instance: "bitacora"
     app.kubernetes.io/component: metrics
     release: kube-prometheus-stack
 spec:
