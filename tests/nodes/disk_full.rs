@@ -504,3 +504,12 @@ fn a_disk_failure_is_logged_exits_with_75_and_loses_no_acknowledged_write() {
     }
     fixture.assert_outcomes(&load.finish());
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_backup_whose_directory_cannot_be_synced_leaves_no_file() {
+    let cluster = Cluster::start(1, &[]);
+    let strace = "strace -f -o trace -P \"$PWD/saved\" -e inject=fsync:error=EIO";
+    cluster.nodes[0].shell(&format!("mkdir saved && {strace} bitacora backup saved/a"), 75);
+    assert_eq!(cluster.nodes[0].shell("ls -A saved", 0).0, "");
+}

@@ -38,7 +38,13 @@ impl Folder {
         }));
         written.map_err(failed)?;
         verified.map_err(Error::Input)?;
-        upload.complete().map_err(failed)?;
+        let completed = upload.complete();
+        if let (Err(_), true, Location::Local(dir)) = (&completed, is_new, &self.location) {
+            // If only the sync of the directory has failed, the file would count as a backup, but a
+            // power loss could remove it.
+            disk::remove_if_exists(&SystemDisk, &dir.join(name)).map_err(failed)?;
+        }
+        completed.map_err(failed)?;
         Ok(Uploaded { folder: self.clone(), name: name.to_owned(), is_new })
     }
 
