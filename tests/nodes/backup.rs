@@ -117,6 +117,34 @@ fn a_reader_of_all_keys_takes_a_backup_from_which_an_empty_node_starts() {
     }
 }
 
+#[test]
+fn no_empty_cluster_starts_beside_a_backup_that_a_listing_does_not_show() {
+    for (setup, second_dir, reason) in [
+        ("ln -s /unmounted/backup saved/newest", "saved", "this link has no target"),
+        ("touch 'saved/backup#1'", "saved", "has no good backup"),
+        ("mkdir own", "own", "node2 does not share the directory"),
+    ] {
+        let mut cluster = Cluster::unstarted(2, &[]);
+        cluster.nodes[0].shell(&format!("mkdir saved && {setup}"), 0);
+        for (node, dir) in cluster.nodes.iter_mut().zip(["saved", second_dir]) {
+            node.set_flag("--backup-dir", dir);
+            node.set_flag("--restore-from", dir);
+            node.start();
+        }
+        let first = &cluster.nodes[0];
+        eventually(reason, WAIT_TIMEOUT, || first.log_text().contains(reason).then_some(()));
+        assert!(!first.data_dir.join("identity").exists());
+    }
+}
+
+#[test]
+fn an_empty_directory_that_all_nodes_share_permits_an_empty_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path().to_str().unwrap();
+    let cluster = Cluster::start(2, &["--backup-dir", dir, "--restore-from", dir]);
+    assert!(!cluster.nodes[0].log_text().contains("restore_failed"));
+}
+
 /// Returns the keys after these writes, up to an index.
 fn state_at(writes: &[Operation], upto: u64) -> BTreeMap<String, (String, u64)> {
     let mut state = BTreeMap::new();

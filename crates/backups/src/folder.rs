@@ -3,6 +3,7 @@
 use std::error::Error as StdError;
 use std::io::{self, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +29,8 @@ use crate::Error;
 const FIRST_RANGE_BYTES: u64 = 16 << 10;
 const RANGE_BYTES: u64 = 4 << 20;
 const ERROR_MAX_WORDS: usize = 100;
-const PROBE_PREFIX: &str = ".probe-";
+/// A listing leaves out the files whose names have this prefix.
+pub const PROBE_PREFIX: &str = ".probe-";
 /// A request is not retried after this time.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(45);
 
@@ -47,11 +49,18 @@ pub struct Listing {
     /// In the order of their names.
     pub objects: Vec<Object>,
     pub folders: Vec<String>,
+    /// Symbolic links without a target, which may be on a volume that is not mounted.
+    pub broken_links: Vec<String>,
+    /// Files that are named like an incomplete upload, and may still be backups.
+    pub staged: Vec<PathBuf>,
 }
 
 impl Listing {
     pub const fn is_empty(&self) -> bool {
-        self.objects.is_empty() && self.folders.is_empty()
+        self.objects.is_empty()
+            && self.folders.is_empty()
+            && self.broken_links.is_empty()
+            && self.staged.is_empty()
     }
 }
 
@@ -127,7 +136,22 @@ impl Folder {
         // A new file system has this directory.
         let folders = listing.common_prefixes.iter().filter_map(Path::filename);
         let folders = folders.filter(|name| *name != "lost+found").map(str::to_owned).collect();
-        Ok(Listing { objects, folders })
+        let mut staged = self.staged_files("").map_err(failed)?;
+        staged.retain(|it| !it.to_string_lossy().contains(PROBE_PREFIX));
+        Ok(Listing { objects, folders, staged, broken_links: self.broken_links().map_err(failed)? })
+    }
+
+    /// `object_store` hides them.
+    fn broken_links(&self) -> io::Result<Vec<String>> {
+        let Location::Local(dir) = &self.location else { return Ok(Vec::new()) };
+        let mut names = Vec::new();
+        for entry in dir.read_dir()? {
+            let entry = entry?;
+            if entry.path().is_symlink() && !entry.path().exists() {
+                names.push(entry.file_name().to_string_lossy().into_owned());
+            }
+        }
+        Ok(names)
     }
 
     /// Writes, lists and deletes an empty file. Returns the listing that has shown it.

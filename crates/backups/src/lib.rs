@@ -17,7 +17,7 @@ use std::io;
 use bitacora_consensus::archive::backup::{BackupError, SnapshotError};
 
 pub use self::archive::{Archive, HashCheck};
-pub use self::folder::{Folder, Listing, Object};
+pub use self::folder::{Folder, Listing, Object, PROBE_PREFIX};
 pub use self::source::Source;
 pub use self::upload::Uploaded;
 

@@ -89,7 +89,15 @@ impl Source {
         if listing.is_empty() {
             return Err(Error::Empty { name });
         }
-        let Listing { objects, folders } = listing;
+        let Listing { objects, folders, broken_links, staged } = listing;
+        if let Some(link) = broken_links.first() {
+            let why = "this link has no target, and may name the newest backup. Mount its volume, \
+                       remove the link, or name a backup";
+            return Err(Error::io("read", folder.describe(link), io::Error::other(why)));
+        }
+        for file in staged {
+            report(&format!("skipping {}: an incomplete upload has such a name", file.display()));
+        }
         for name in folders {
             report(&format!("skipping the folder {}; name it to use it", folder.describe(&name)));
         }

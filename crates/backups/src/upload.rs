@@ -57,7 +57,7 @@ impl Folder {
     }
 
     /// In a directory, `object_store` writes an upload to `NAME#NUMBER`, and hides it in listings.
-    fn staged_files(&self, prefix: &str) -> io::Result<Vec<PathBuf>> {
+    pub(crate) fn staged_files(&self, prefix: &str) -> io::Result<Vec<PathBuf>> {
         let Location::Local(dir) = &self.location else { return Ok(Vec::new()) };
         let is_staged = |name: &String| {
             name.rsplit_once('#')

@@ -98,7 +98,7 @@ pub(crate) fn send_verified(
         !is_aborted
     }));
     match verified {
-        Ok(_) => send(last?),
+        Ok(()) => send(last?),
         Err(_) if is_aborted => None,
         Err(error) => {
             tracing::error!(event = "backup_failed", %error, "{CORRUPT_BACKUP_ADVICE}");

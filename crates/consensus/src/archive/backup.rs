@@ -250,9 +250,7 @@ pub fn verify(reader: impl Read) -> Result<BackupSummary, BackupError> {
 }
 
 /// Like [`verify`], for the chunks of a backup.
-pub fn verify_chunks(
-    chunks: impl Iterator<Item = io::Result<Bytes>>,
-) -> Result<BackupSummary, BackupError> {
+pub fn verify_chunks(chunks: impl Iterator<Item = io::Result<Bytes>>) -> Result<(), BackupError> {
     struct ChunkReader<I>(Bytes, I);
 
     impl<I: Iterator<Item = io::Result<Bytes>>> Read for ChunkReader<I> {
@@ -266,7 +264,7 @@ pub fn verify_chunks(
         }
     }
 
-    verify(ChunkReader(Bytes::new(), chunks))
+    verify(ChunkReader(Bytes::new(), chunks)).map(drop)
 }
 
 /// Returns the header, and its length in bytes.

@@ -84,7 +84,8 @@ pub type BootstrapProgress = watch::Receiver<String>;
 pub trait Restore: Sync {
     /// Fills the empty data directory, except for the identity. Returns that identity, `None` if
     /// the cluster may start empty, or why it must wait.
-    fn write_files(&self) -> BoxFuture<Result<Option<Identity>, String>>;
+    fn write_files(&self, members: &[InitialMember])
+    -> BoxFuture<Result<Option<Identity>, String>>;
 
     /// Keeps these files if the directory now has an identity, and otherwise removes them.
     fn finish(&self) -> Result<(), IdentityError>;
@@ -277,7 +278,7 @@ impl Bootstrapper {
         empty: Identity,
     ) -> Result<Option<Identity>, BootstrapError> {
         self.set_progress("starting: restoring a backup from restore_from");
-        let restored = match restore.write_files().await {
+        let restored = match restore.write_files(&empty.members).await {
             Ok(restored) => restored,
             Err(reason) => {
                 self.set_progress(&reason);
