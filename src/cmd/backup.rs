@@ -66,10 +66,12 @@ enum BackupCommand {
 }
 
 fn parse_file(text: &str) -> Result<Location, String> {
-    if text.ends_with('/') {
-        Err("expected a file, found a folder".to_owned())
-    } else {
-        text.parse()
+    match text {
+        _ if text.ends_with('/') => Err("expected a file, found a folder".to_owned()),
+        "list" | "ls" => Err(format!(
+            "`bitacora backup verify FOLDER` shows the newest good backup. For a file, write ./{text}"
+        )),
+        _ => text.parse(),
     }
 }
 
