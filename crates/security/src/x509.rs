@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use x509_parser::asn1_rs::Tag;
 use x509_parser::prelude::{ASN1Time, X509Certificate, X509Version, parse_x509_certificate};
 
 /// What rustls accepts, for messages about a certificate that it does not accept.
@@ -45,9 +46,22 @@ pub(super) fn parse_pem(pem: &[u8]) -> Option<Vec<(CertificateDer<'static>, Vali
     CertificateDer::pem_slice_iter(pem).map(|der| with_validity(der.ok()?)).collect()
 }
 
-/// The common name of the subject; the last one if it has several, as in etcd.
+/// The common name of the subject as UTF-8; the last one if it has several, as in etcd.
 pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
-    Some(parse(certificate)?.subject().iter_common_name().last()?.as_slice().to_vec())
+    let parsed = parse(certificate)?;
+    let name = parsed.subject().iter_common_name().last()?;
+    let char_bytes = match name.attr_value().tag() {
+        // Latin-1, as OpenSSL writes it.
+        Tag::T61String => 1,
+        Tag::BmpString => 2,
+        Tag::UniversalString => 4,
+        _ => return Some(name.as_slice().to_vec()),
+    };
+    let decode = |bytes: &[u8]| {
+        let number = bytes.iter().fold(0, |number, byte| number << 8 | u32::from(*byte));
+        char::from_u32(number).unwrap_or(char::REPLACEMENT_CHARACTER)
+    };
+    Some(name.as_slice().chunks(char_bytes).map(decode).collect::<String>().into_bytes())
 }
 
 /// Whether it may issue certificates (RFC 5280, section 4.2.1.9). Version 1 has no constraints.
@@ -69,4 +83,23 @@ pub(super) fn allows_client_auth(certificate: &CertificateDer<'_>) -> bool {
 
 fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     parse_x509_certificate(certificate).ok().map(|(_, parsed)| parsed)
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, DnType, DnValue, KeyPair};
+
+    #[test]
+    fn a_common_name_does_not_depend_on_its_encoding() {
+        for name in [
+            DnValue::Utf8String("josé".into()),
+            DnValue::BmpString("josé".try_into().unwrap()),
+            DnValue::UniversalString("josé".try_into().unwrap()),
+        ] {
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::CommonName, name);
+            let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            assert_eq!(super::common_name(certificate.der()).unwrap(), "josé".as_bytes());
+        }
+    }
 }
