@@ -22,6 +22,9 @@ jobs:
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v6
+        with:
+          # The upgrade test builds an earlier commit.
+          fetch-depth: 0
       - uses: ./.github/actions/prepare
       - run: bash .ci/night
       - uses: actions/upload-artifact@v6

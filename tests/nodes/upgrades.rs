@@ -109,17 +109,25 @@ fn the_data_of_each_release_is_served_or_imported() {
 fn no_write_is_lost_in_a_rolling_upgrade_or_its_rollback() {
     let previous = std::env::var("BITACORA_TEST_PREVIOUS").unwrap_or_else(|_| BITACORA.into());
     let run_previous = ["sh", "-c", "shift; exec \"$0\" \"$@\"", &previous];
-    let mut cluster = Cluster::unstarted(3, &SLOW_ELECTIONS);
+    // Each build reads checkpoints of the other one.
+    let flags = [&SLOW_ELECTIONS[..], &["--snapshot-entries", "40"]].concat();
+    let mut cluster = Cluster::unstarted(3, &flags);
     cluster.nodes.iter_mut().for_each(|node| node.start_with_wrapper(&run_previous));
     cluster.wait_until_ready();
     let ports: Vec<_> = cluster.nodes.iter().map(|node| node.port).collect();
     let load = WriteLoad::start("load", &ports, 3);
-    // One node is upgraded and rolled back. Then all are upgraded.
-    for (node, wrapper) in [(0, &[][..]), (0, &run_previous), (0, &[]), (1, &[]), (2, &[])] {
-        load.wait_for_acks(50, "between two restarts");
-        assert_eq!(cluster.nodes[node].stop(), 0);
-        cluster.nodes[node].start_with_wrapper(wrapper);
-        cluster.wait_until_ready();
+    for (wrapper, binary) in [(&[][..], BITACORA), (&run_previous, &previous)] {
+        let version = command(binary).arg("--version").output().unwrap().stdout;
+        let version = String::from_utf8(version).unwrap();
+        let version = format!("version=\"{}\"", version.split_whitespace().nth(1).unwrap());
+        for node in 0..3 {
+            load.wait_for_acks(50, "between two restarts");
+            assert_eq!(cluster.nodes[node].stop(), 0);
+            cluster.nodes[node].start_with_wrapper(wrapper);
+            cluster.wait_until_ready();
+            assert!(cluster.nodes[node].metric("bitacora_build_info", &version) > 0.0, "{version}");
+        }
     }
+    load.wait_for_acks(50, "after the rollback");
     support::history::check_history(&cluster, load.finish());
 }
