@@ -48,7 +48,7 @@ use crate::api::server::bootstrap_routes::BootstrapState;
 use crate::api::server::listener::Server;
 use crate::api::server::threads::Threads;
 use crate::api::{self, App, AuthPolicy, FaultInjector, NodeInfo, Routes};
-use crate::store::Store;
+use crate::store::{Credentials, Store};
 
 /// The log's directory inside the data directory.
 pub const LOG_DIR: &str = "log";
@@ -294,7 +294,7 @@ impl Node {
         let (disk, mut node_config) = (&*self.os.disk, self.config.node.clone());
         let cluster =
             quarantine::run_if_scheduled(disk, &mut node_config).map_err(BootstrapError::from)?;
-        let auth_policy = self.auth_policy()?;
+        let (auth_policy, credentials) = (self.auth_policy()?, self.load_credentials()?);
         let listen = self.config.node.listen;
         let (listener, etcd_listener) = self.listen().await?;
 
@@ -333,7 +333,7 @@ impl Node {
         let (files, dir) = (self.os.disk.clone(), self.config.node.data_dir.clone());
         let is_repeat = move || !quarantine::dir_names(&*files, &dir).is_empty();
         consensus.cluster.spawn_replica_checker(is_repeat);
-        let store = supervised_store.get_or_init(|| self.start_store(&consensus)).clone();
+        let store = supervised_store.get_or_init(|| self.start_store(&consensus, credentials));
         let address = NodeIdentity { cluster: identity.cluster, node: identity.node };
         let inbox = Inbox::new(Some(address), Arc::new(consensus.clone()));
         let inbox = inbox.with_faults(LinkFaults::new(self.faults.clone()));
@@ -357,7 +357,7 @@ impl Node {
             started = consensus.initialize() => started?,
             reason = consensus.raft.wait_for_failure() => return Err(NodeError::Consensus(reason)),
         }
-        Ok(Some(RunningNode { consensus, store, log: driver }))
+        Ok(Some(RunningNode { consensus, store: store.clone(), log: driver }))
     }
 
     fn restore(&self) -> Option<&dyn Restore> {
@@ -374,7 +374,7 @@ impl Node {
     }
 
     /// Creates the store, and starts its background tasks.
-    fn start_store(&self, consensus: &Consensus) -> Store {
+    fn start_store(&self, consensus: &Consensus, credentials: Credentials) -> Store {
         let (os, limits) = (self.os.clone(), &self.config.limits);
         let store =
             Store::new(consensus.clone(), os, limits, self.metrics.clone(), self.tasks.clone());
@@ -382,6 +382,9 @@ impl Node {
         store.spawn_lease_expiry_task(&self.tasks);
         store.spawn_token_expiry_task(&self.tasks);
         store.spawn_backup_task(&self.config.backups, &self.tasks);
+        if let Some(path) = &self.config.security.credentials_file {
+            store.spawn_credentials_task(path, credentials, &self.tasks);
+        }
         if let Some(path) = &self.config.journal {
             store.spawn_journal_task(path.clone(), &self.tasks);
         }
@@ -409,6 +412,11 @@ impl Node {
             tls_keys::spawn_reloader(keyring.clone(), &self.tasks, self.metrics.clone());
         }
         Ok(AuthPolicy::new(&self.config, keyring))
+    }
+
+    fn load_credentials(&self) -> Result<Credentials, NodeError> {
+        let load = |path| Credentials::load(&*self.os.disk, path).map_err(NodeError::Credentials);
+        self.config.security.credentials_file.as_deref().map_or(Ok(Credentials::default()), load)
     }
 
     async fn recover(

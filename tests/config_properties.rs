@@ -53,6 +53,7 @@ fn config_toml(config: &Config) -> String {
     text("tls_cert", &path(own.map(|(certificate, _)| certificate)));
     text("tls_key", &path(own.map(|(_, key)| key)));
     text("client_ca", &path(config.security.client_ca.as_ref()));
+    text("credentials_file", &path(security.credentials_file.as_ref()));
     text("insecure", security.insecure.as_str());
     let location =
         |it: Option<&bitacora_config::Location>| it.map_or(String::new(), ToString::to_string);
@@ -133,7 +134,9 @@ fn any_value(name: &'static str) -> BoxedStrategy<String> {
                     .boxed()
             }
             "join_as" => "voter|learner".boxed(),
-            "cluster_secret_file" | "tls_cert" | "tls_key" | "client_ca" => "[a-z/]{0,4}".boxed(),
+            "cluster_secret_file" | "tls_cert" | "tls_key" | "client_ca" | "credentials_file" => {
+                "[a-z/]{0,4}".boxed()
+            }
             "insecure" => "|clients|all".boxed(),
             "backup_dir" | "restore_from" => "s3://bucket/[a-z]{0,3}|[a-z \"\\\\/é]{0,12}".boxed(),
             "data_dir" => "[a-z \"\\\\/é]{1,12}".boxed(),

@@ -204,17 +204,40 @@ fn golden_branches() -> Vec<(&'static str, Proposal)> {
     ]
 }
 
+/// Format 13. The last one leaves a tombstone.
+fn golden_declarations() -> Vec<(&'static str, Proposal)> {
+    let certificate = NewToken::for_certificate("cert:ci".parse().unwrap(), Rights::default());
+    let (id, name) = (TokenId::declared(28), "old".parse().unwrap());
+    let token = NewToken { id, name, hash: [7; 32], rights: Rights::ADMIN, ..certificate.clone() };
+    let old_expiry = TokenExpiry { ttl_ms: 86_400_000, unix_ms: 1_773_776_000_123 };
+    let change = |change| proposal(Command::Token(change));
+    let declare = |new| change(TokenChange::Declare { old_expiry, new: Box::new(new) });
+    vec![
+        ("proposal-declare-certificate.bin", declare(certificate)),
+        ("proposal-declare-token.bin", declare(token)),
+        ("proposal-revoke-token.bin", change(TokenChange::Revoke { name: "old".parse().unwrap() })),
+    ]
+}
+
 fn golden_state() -> State {
+    state_after(format_12_proposals())
+}
+
+fn state_after(proposals: impl Iterator<Item = (&'static str, Proposal)>) -> State {
     let mut state = State::new();
     let at = |index| Position { term: Term::new(3), index: Index::new(index) };
     state.apply(at(0), None).unwrap();
-    for (index, (_, proposal)) in (1..).zip(all_proposals()) {
+    for (index, (_, proposal)) in (1..).zip(proposals) {
         state.apply(at(index), Some(proposal)).unwrap();
     }
     state
 }
 
 fn all_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
+    format_12_proposals().chain(golden_declarations())
+}
+
+fn format_12_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
     [
         golden_proposals(),
         golden_batches(),
@@ -247,7 +270,12 @@ fn proposals_match_the_golden_files() {
 fn snapshots_match_the_golden_files() {
     let full = golden_state();
     let empty = State::new();
-    let cases = [("snapshot.bin", &full, &b"extra"[..]), ("snapshot-empty.bin", &empty, b"")];
+    let declared = state_after(golden_declarations().into_iter());
+    let cases = [
+        ("snapshot.bin", &full, &b"extra"[..]),
+        ("snapshot-empty.bin", &empty, b""),
+        ("snapshot-declared.bin", &declared, b""),
+    ];
     for (name, state, extra) in cases {
         let encoded = encode_snapshot(state, extra);
         let golden = golden(name, &encoded);
@@ -298,10 +326,10 @@ fn decode_errors_identify_the_invalid_field() {
     assert_eq!(decode(&|bytes| bytes[1] = 99), DecodeError::UnknownKind(99));
     assert_eq!(decode(&|bytes| bytes[17] = 4), DecodeError::UnknownPrecondition(4));
     assert_eq!(decode(&|bytes| bytes.push(0)), DecodeError::TrailingBytes(1));
-    let newer = decode(&|bytes| bytes[0] = 13).to_string();
+    let newer = decode(&|bytes| bytes[0] = 14).to_string();
     assert_eq!(
         newer,
-        "the log has format 13, but this release reads only formats up to 12. Use a newer release"
+        "the log has format 14, but this release reads only formats up to 13. Use a newer release"
     );
 }
 

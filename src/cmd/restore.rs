@@ -21,10 +21,10 @@ use bitacora_consensus::error::{StartError, WalError};
 use bitacora_consensus::identity::{Identity, IdentityError};
 use bitacora_os::disk::is_disk_failure;
 use bitacora_os::{Os, process};
-use bitacora_state::{StateView, ValueSink, snapshot};
+use bitacora_state::{StateView, Token, ValueSink, snapshot};
 use bitacora_storage::STATE_DIR;
 use bitacora_tasks::StopToken;
-use bitacora_types::{Index, NodeName, NodeUrl};
+use bitacora_types::{Index, NodeName, NodeUrl, parse_size};
 use serde_json::json;
 
 use super::archive::{self, cli_error, describe_import};
@@ -53,7 +53,7 @@ pub struct RestoreArgs {
         long, value_name = "URL", default_value = "http://127.0.0.1:5000", value_parser = parse_url
     )]
     advertise: NodeUrl,
-    /// Leave out the tokens of the old cluster
+    /// Leave out the tokens of the old cluster. Those in a credentials file are declared again
     #[arg(long)]
     drop_tokens: bool,
     /// Do not verify the hash of an etcd snapshot. Needed for member/snap/db of a stopped etcd,
@@ -149,7 +149,7 @@ fn load_backup(
 /// The limit on the index that a node would have in this environment.
 fn state_max_bytes() -> u64 {
     let option = load::environment().into_iter().find(|it| it.0 == "BITACORA_MEMORY_MAX_BYTES");
-    let option = option.and_then(|(_, value)| value.parse().ok()).unwrap_or_default();
+    let option = option.and_then(|(_, value)| parse_size(&value).ok()).unwrap_or_default();
     let (cgroup, machine) = (process::cgroup_memory_limit_bytes(), process::machine_memory_bytes());
     memory_max_bytes(option, cgroup, machine) / MEMORY_PER_STATE_BYTE
 }
@@ -180,8 +180,8 @@ fn print_result(args: &RestoreArgs, archive: &Archive, identity: &Identity, inde
         }
     };
     if args.output == OutputFormat::Json {
-        let tokens = view.tokens().filter(|_| !args.drop_tokens);
-        let tokens: Vec<_> = tokens.map(|(_, token)| token.name.as_str()).collect();
+        let tokens = tokens(view).filter(|_| !args.drop_tokens);
+        let tokens: Vec<_> = tokens.map(|token| token.name.as_str()).collect();
         let document = json!({
             "node": name.as_str(), "data_dir": dir.to_string(), "url": url.as_str(),
             "cluster_id": identity.cluster.to_string(), field: details,
@@ -203,17 +203,21 @@ fn print_result(args: &RestoreArgs, archive: &Archive, identity: &Identity, inde
     ));
 }
 
+/// Without the rights of certificates, which are always restored.
+fn tokens(view: &StateView) -> impl Iterator<Item = &Token> {
+    view.tokens().map(|(_, token)| &**token).filter(|token| !token.name.is_certificate())
+}
+
 fn describe_tokens(view: &StateView, are_dropped: bool) -> String {
-    let count = view.tokens_len();
+    let count = tokens(view).count();
     if count == 0 {
         return String::new();
     }
     if are_dropped {
         return format!("\nThe {count} tokens of the backup are left out: create new ones.\n");
     }
-    let rows: Vec<_> = (view.tokens())
-        .map(|(_, token)| vec![token.name.to_string(), output::format_utc(token.expiry.unix_ms)])
-        .collect();
+    let expiry = |token: &Token| output::or_dash(token.expires_unix_ms().map(output::format_utc));
+    let rows: Vec<_> = tokens(view).map(|it| vec![it.name.to_string(), expiry(it)]).collect();
     format!(
         "\nThese tokens are restored:\n{}\n\
          Warning: a token that was revoked or rotated after the backup is valid again. Revoke it \

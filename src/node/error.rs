@@ -40,6 +40,8 @@ pub enum NodeError {
     Start(#[from] StartError),
     #[error(transparent)]
     Keyring(#[from] KeyringError),
+    #[error("{0}")]
+    Credentials(String),
     #[error("cannot start a thread for connections: {0}; use a smaller http_threads")]
     Thread(#[source] io::Error),
     #[error("cannot restart, because these tasks hang: {0}; check the disk, and start the node")]
@@ -109,6 +111,7 @@ impl NodeError {
             | Self::Bootstrap(_)
             | Self::Start(_)
             | Self::Keyring(_)
+            | Self::Credentials(_)
             | Self::Thread(_)
             | Self::RestartBlocked(_)
             | Self::Corrupt(_)

@@ -14,7 +14,7 @@ use bitacora_os::clock::rfc3339;
 use bitacora_state::ReadError;
 use bitacora_state::command::Denied;
 use bitacora_state::command::txn::TxnError;
-use bitacora_types::{Index, Key, LeaseId, NodeName, TokenName};
+use bitacora_types::{Index, Key, LeaseId, NodeName, PrincipalName, TokenName};
 
 use super::{DiskSpace, Receipt, UndoError};
 
@@ -170,7 +170,12 @@ pub enum StoreError {
     #[error("{0}")]
     PermissionDenied(Denied),
     #[error("there is no token {0}; `bitacora token list` shows all")]
-    NoSuchToken(TokenName),
+    NoSuchToken(PrincipalName),
+    #[error(
+        "{0} is declared in credentials_file, and does not expire. To rotate it, write the output \
+         of `bitacora token generate` into its token_file on all nodes"
+    )]
+    DeclaredToken(TokenName),
     #[error(
         "another write has used this Idempotency-Key. Nothing was written; use a new key for each \
          write, and the same one only to send a write again unchanged"
@@ -374,6 +379,7 @@ impl StoreError {
                 (ErrorCode::PermissionDenied, NotApplied, None)
             }
             Self::NoSuchToken(_) => (ErrorCode::TokenNotFound, NotApplied, None),
+            Self::DeclaredToken(_) => (ErrorCode::ChangeRefused, NotApplied, None),
             Self::WriteIdConflict => (ErrorCode::IdempotencyKeyReused, NotApplied, None),
             Self::WriteCancelled => (ErrorCode::WriteCancelled, NotApplied, None),
             Self::Damaged(_) => (ErrorCode::DataDamaged, NotApplied, Some(1000)),

@@ -11,6 +11,7 @@
 mod admission;
 mod backups;
 mod blocking;
+mod credentials;
 pub mod doctor;
 pub mod error;
 mod journal;
@@ -41,6 +42,7 @@ use tokio::time::Instant;
 
 pub use self::backups::CORRUPT_BACKUP_ADVICE;
 pub use self::blocking::{STREAM_READ_TIMEOUT, into_batches};
+pub use self::credentials::{Credentials, TokenLookup};
 pub use self::error::{
     DiskShortage, ErrorCode, StoreError, UNKNOWN_OUTCOME_ADVICE, WriteOutcome, is_definitive_status,
 };
@@ -52,6 +54,7 @@ pub use self::members::{
 pub use self::read::{Consistency, ListPage, ListQuery, ReadOutput};
 pub use self::retained::RetainedValues;
 pub use self::subscriptions::{Subscriber, SubscriptionId, Topic};
+pub use self::tokens::GRACE_DEFAULT;
 pub use self::undo::{Undo, UndoError};
 pub use self::write::{Acks, Receipt, VoterAck, WriteOptions, rejection_error};
 pub use bitacora_consensus::archive::backup::{Backup, verify_chunks};
@@ -80,6 +83,7 @@ struct Inner {
     tasks: Tasks,
     refuses_writes: AtomicBool,
     backup_error: Mutex<Option<String>>,
+    credentials: Mutex<Arc<Credentials>>,
     backlog_max_bytes: u64,
     state_max_bytes: u64,
     os: Os,
@@ -130,6 +134,7 @@ impl Store {
             consensus,
             tasks,
             backup_error: Mutex::default(),
+            credentials: Mutex::default(),
             uncharged_read: Mutex::default(),
             refuses_writes: AtomicBool::new(false),
             backlog_max_bytes: limits.backlog_max_bytes,

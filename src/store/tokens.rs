@@ -23,8 +23,10 @@ use super::{Member, Role, Store, StoreError};
 
 /// How often the leader checks for tokens that have expired.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum time to wait until the removal of a token is committed.
-const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum time to wait until a change that the leader makes by itself is committed.
+pub(super) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The default time for which a token stays valid after another one has replaced it.
+pub const GRACE_DEFAULT: Duration = Duration::from_hours(24);
 /// How long before a token expires the operator is warned. A token with a shorter TTL is meant to
 /// expire. The alert `BitacoraTokenExpires` has the same limit.
 const EXPIRY_WARNING: Duration = Duration::from_hours(7 * 24);
@@ -41,15 +43,12 @@ impl Store {
         principal: Option<&Principal>,
         lease: LeaseId,
     ) -> Result<(), StoreError> {
-        let is_restricted =
-            |it: &&Principal| ![TokenId::ADMIN, TokenId::CERTIFICATE].contains(&it.token);
-        let Some(principal) = principal.filter(is_restricted) else {
-            return Ok(());
-        };
-        match state.token(principal.token) {
-            Some(token) if state.may_use_lease(token, lease) => Ok(()),
-            Some(_) => Err(StoreError::PermissionDenied(Denied::Lease(lease))),
-            None => Err(StoreError::PermissionDenied(Denied::ExpiredOrRevoked)),
+        let Some(principal) = principal else { return Ok(()) };
+        match state.limiting_token(principal).map_err(StoreError::PermissionDenied)? {
+            Some(token) if !state.may_use_lease(&token, lease) => {
+                Err(StoreError::PermissionDenied(Denied::Lease(lease)))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -65,7 +64,18 @@ impl Store {
     /// [`StoreError::NoSuchToken`].
     pub fn newest_token(&self, name: &TokenName) -> Result<(TokenId, Arc<Token>), StoreError> {
         let find = |state: &StateView| state.newest_token(name).map(|(id, it)| (id, it.clone()));
-        self.with_state(find).ok_or_else(|| StoreError::NoSuchToken(name.clone()))
+        self.with_state(find).ok_or_else(|| StoreError::NoSuchToken(name.clone().into()))
+    }
+
+    /// Like [`Self::newest_token`], for a renewal or a rotation.
+    ///
+    /// # Errors
+    /// Also [`StoreError::DeclaredToken`].
+    pub fn issued_token(&self, name: &TokenName) -> Result<(TokenId, Arc<Token>), StoreError> {
+        match self.newest_token(name)? {
+            (id, _) if id.is_declared() => Err(StoreError::DeclaredToken(name.clone())),
+            issued => Ok(issued),
+        }
     }
 
     /// The tokens whose expiry deserves a warning now, the most urgent first.
@@ -85,7 +95,7 @@ impl Store {
         TokenExpiry { ttl_ms, unix_ms: now_ms.saturating_add(ttl_ms) }
     }
 
-    /// Changes an existing token. Call this on the leader. Needs no admission permit: requests with
+    /// Changes or declares a token. Call this on the leader. Needs no admission permit: requests with
     /// this token may hold all of them.
     ///
     /// # Errors
@@ -97,6 +107,7 @@ impl Store {
         deadline: Instant,
     ) -> Result<(Index, TokenOutcome), StoreError> {
         let proposal = self.build_proposal(principal, Command::Token(change));
+        self.require_format(proposal.command.format(), deadline).await?;
         let proposed = self.inner.consensus.propose(&proposal, None);
         let committed = tokio::time::timeout_at(deadline, proposed).await;
         let committed = committed.unwrap_or_else(|_| Err(ProposeError::timeout()))?;

@@ -226,11 +226,8 @@ impl Store {
         else {
             return Ok(());
         };
-        let denied = self
-            .inner
-            .consensus
-            .raft
-            .with_state(|state| state.denial_reason(principal.token, command));
+        let denied =
+            self.inner.consensus.raft.with_state(|state| state.denial_reason(principal, command));
         denied.map_or(Ok(()), |denied| Err(StoreError::PermissionDenied(denied)))
     }
 
@@ -240,7 +237,11 @@ impl Store {
     }
 
     /// Makes sure that all members can read commands of this format.
-    async fn require_format(&self, format: Format, deadline: Instant) -> Result<(), StoreError> {
+    pub(super) async fn require_format(
+        &self,
+        format: Format,
+        deadline: Instant,
+    ) -> Result<(), StoreError> {
         if format > Format::OLDEST {
             Box::pin(self.inner.consensus.ensure_cluster_format(format, deadline)).await?;
         }

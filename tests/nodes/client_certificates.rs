@@ -70,6 +70,7 @@ impl Setup {
             ("--tls-cert", setup.write("server.pem", &certificate.pem())),
             ("--tls-key", setup.write("server.key", &key.serialize_pem())),
             ("--client-ca", setup.write("ca.pem", &setup.authority.0.pem())),
+            ("--credentials-file", setup.write("credentials.toml", "")),
         ];
         for node in &mut setup.cluster.nodes {
             node.enable_security(&setup.secret);
@@ -151,6 +152,60 @@ fn a_certificate_reads_and_writes_all_keys_at_any_node_under_its_own_name() {
         }
         wait_for_line(node, r#""token":"cert:admin""#);
     }
+}
+
+#[test]
+fn a_certificate_is_refused_until_its_declared_rights_are_applied_and_then_has_only_these() {
+    let mut setup = Setup::start(3);
+    let (tls, stopped) = (setup.client("my app"), setup.cluster.followers()[0]);
+    // The format cannot be upgraded before a new leader has heard from all members.
+    setup.cluster.nodes.iter_mut().for_each(Node::kill);
+    setup.write("credentials.toml", "[certificates.'my app']\nread = ['app/']\nwrite = ['app/']");
+    (0..3).filter(|at| *at != stopped).for_each(|at| setup.cluster.nodes[at].start());
+    let leader = &setup.cluster.nodes[setup.cluster.leader()];
+    assert_eq!(send(leader, &tls, &get("/v1/kv/secret")).unwrap().code(), "not_ready");
+    setup.cluster.nodes[stopped].start();
+    setup.cluster.wait_until_ready();
+
+    let grant = || post("/v1/leases", r#"{"ttl":"1m"}"#);
+    let foreign = setup.cluster.nodes[0].send(&grant()).field("lease");
+    let foreign = format!("/v1/leases/{}", foreign.as_str().unwrap());
+    for node in &setup.cluster.nodes {
+        send(node, &setup.client("other"), &put("/v1/kv/secret", "1")).unwrap().expect_status(200);
+        let send = |request: Request| send(node, &tls, &request).unwrap();
+        let write = || (send(put("/v1/kv/app/a", "1")).status == 200).then_some(());
+        eventually("the rights are applied", WAIT_TIMEOUT, write);
+        let own = send(grant()).field("lease");
+        send(post(format!("/v1/locks/app/{}?lease={}", node.port, own.as_str().unwrap()), ""))
+            .expect_status(200);
+        assert!(!send(get("/v1/log")).expect_status(200).text().contains("secret"));
+        for request in [
+            get("/v1/kv/secret"),
+            put("/v1/kv/secret", "2"),
+            post("/v3/kv/range", r#"{"key":"c2VjcmV0"}"#),
+            post(format!("/v1/locks/secret?lease={}", own.as_str().unwrap()), ""),
+            get(&foreign),
+            post(format!("{foreign}/keepalive"), ""),
+            get("/v1/backup"),
+            get("/metrics"),
+        ] {
+            send(request).expect_status(403);
+        }
+    }
+}
+
+#[test]
+fn the_rights_of_a_star_apply_to_each_undeclared_name_by_itself() {
+    let setup = Setup::start(2);
+    let node = &setup.cluster.nodes[setup.cluster.followers()[0]];
+    let send = |name, request: Request| send(node, &setup.client(name), &request).unwrap();
+    setup.write("credentials.toml", "certificates = {'*'.write = ['a'], own.write = ['b']}");
+    let statuses = |name| ["/v1/kv/a", "/v1/kv/b"].map(|key| send(name, put(key, "")).status);
+    eventually("the limit", WAIT_TIMEOUT, || (statuses("own") == [403, 200]).then_some(()));
+    eventually("the limit", WAIT_TIMEOUT, || (statuses("one") == [200, 403]).then_some(()));
+    let lease = send("one", post("/v1/leases", r#"{"ttl":"1m"}"#)).field("lease");
+    let keep_alive = || post(format!("/v1/leases/{}/keepalive", lease.as_str().unwrap()), "");
+    assert_eq!(["one", "two"].map(|name| send(name, keep_alive()).status), [200, 403]);
 }
 
 #[test]

@@ -24,6 +24,7 @@ mod cli;
 mod client_certificates;
 mod connections;
 mod covered_log;
+mod credentials;
 mod disk_full;
 #[cfg(target_os = "linux")]
 mod divergence;

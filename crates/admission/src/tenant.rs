@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 
-use bitacora_types::{PrincipalName, TokenName};
+use bitacora_types::PrincipalName;
 
 /// The clients that have one fair share together.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -13,7 +13,7 @@ pub enum Tenant {
     /// The nodes of the cluster. They are never refused memory or sockets, and never evicted.
     Node,
     /// The clients whose token has this name.
-    Token(TokenName),
+    Token(PrincipalName),
     /// The clients whose certificate has this name.
     Certificate(PrincipalName),
     /// The clients at this address, on a node that requires no token.
@@ -29,6 +29,12 @@ impl From<IpAddr> for Tenant {
             }
             host => host,
         })
+    }
+}
+
+impl From<PrincipalName> for Tenant {
+    fn from(name: PrincipalName) -> Self {
+        if name.is_certificate() { Self::Certificate(name) } else { Self::Token(name) }
     }
 }
 

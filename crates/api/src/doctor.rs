@@ -222,6 +222,8 @@ pub struct Security {
     pub client_ca_expires_unix_ms: Option<u64>,
     /// Why files with keys or certificates cannot be reloaded.
     pub reload_errors: Vec<String>,
+    /// The first differences between `credentials_file` and the tokens of the cluster.
+    pub credential_errors: Vec<String>,
 }
 
 /// A token that expires soon.

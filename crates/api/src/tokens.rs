@@ -68,6 +68,7 @@ pub struct Token {
     pub write: Option<Vec<TokenPrefix>>,
     pub metrics: Option<bool>,
     pub admin: bool,
+    /// Absent if it does not expire.
     pub expires_ms: Option<u64>,
     pub created_index: Option<u64>,
 }

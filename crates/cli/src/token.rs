@@ -1,8 +1,10 @@
-//! `bitacora token`: creates, lists, renews, rotates and revokes client tokens.
+//! `bitacora token`: creates, generates, lists, renews, rotates and revokes client tokens.
 
 use bitacora_api::{CreatedToken, Token, TokenPrefix, Tokens};
 use bitacora_client::{Method, Request, RequestKind};
-use bitacora_types::TokenName;
+use bitacora_os::Os;
+use bitacora_security::token::TokenText;
+use bitacora_types::{TokenId, TokenName};
 use serde_json::{Value as Json, json};
 
 use super::error::CliError;
@@ -26,6 +28,12 @@ enum TokenCommand {
     ///
     /// Example: bitacora token create ci --read shared/ --write app/ --ttl 30d
     Create(CreateArgs),
+    /// Print a random token for a credentials file. Needs no cluster
+    ///
+    /// It becomes valid when the nodes declare it with --credentials-file.
+    ///
+    /// Example: bitacora token generate >web.token
+    Generate,
     /// List tokens and their rights
     ///
     /// Example: bitacora token list
@@ -106,6 +114,11 @@ struct RightsArgs {
 pub async fn token(args: TokenArgs) -> Result<Exit, CliError> {
     match args.command {
         TokenCommand::Create(args) => create(args).await?,
+        TokenCommand::Generate => {
+            let token =
+                TokenText::generate(TokenId::declared(Os::system().random.next_u64()).get());
+            output::print_line(token.map_err(|error| CliError::Other(error.to_string()))?.as_str());
+        }
         TokenCommand::List(client) => {
             let request = Request::new(Method::GET, PATH).timeout(client.timeout);
             client.send_and_print(&request, |list: &Tokens| table(&list.tokens)).await?;
@@ -188,6 +201,9 @@ pub(super) fn describe(token: &Token) -> String {
     }
     if token.admin {
         rights = vec!["do everything".to_owned()];
+    }
+    if rights.is_empty() {
+        rights.push("do nothing".to_owned());
     }
     let deadline = token.expires_ms.map(|ms| format!(" until {}", output::format_utc(ms)));
     format!("{name} may {}{}", rights.join(", "), deadline.unwrap_or_default())

@@ -6,6 +6,7 @@
 //! [`validate`] reports all errors together. The names, limits and help texts are in one table
 //! ([`options`]).
 
+pub mod credentials;
 pub mod docgen;
 pub mod legacy_env;
 pub mod load;
@@ -266,6 +267,8 @@ pub struct SecurityConfig {
     pub custom_certificate: Option<(PathBuf, PathBuf)>,
     /// `client_ca`: the authorities whose certificates authenticate clients.
     pub client_ca: Option<PathBuf>,
+    /// `credentials_file`: see [`credentials`].
+    pub credentials_file: Option<PathBuf>,
 }
 
 /// Which callers may use plain HTTP without authentication.

@@ -139,21 +139,23 @@ fn build(
     validate::build_config(raw)
 }
 
+pub(crate) fn line_number(text: &str, offset: usize) -> usize {
+    text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1
+}
+
 fn collect_file(path: &Path, text: &str, raw: &mut RawSettings) {
     let file = path.display();
-    let line_number =
-        |offset: usize| text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
     let table = match DeTable::parse(text) {
         Ok(table) => table.into_inner(),
         Err(error) => {
-            let line = line_number(error.span().map_or(0, |span| span.start));
+            let line = line_number(text, error.span().map_or(0, |span| span.start));
             raw.add_error(format!("file {file} line {line}"), error.message());
             return;
         }
     };
     for (key, value) in table {
         let name: &str = key.as_ref();
-        let origin = format!("file {file} line {}, {name}", line_number(key.span().start));
+        let origin = format!("file {file} line {}, {name}", line_number(text, key.span().start));
         match OPTIONS.iter().find(|row| row.name == name) {
             None if name == CONFIG => {
                 let instead = format!("use --config or {CONFIG_VARIABLE}");

@@ -127,6 +127,7 @@ pub struct ConfigDraft {
     pub tls_cert: Option<PathBuf>,
     pub tls_key: Option<PathBuf>,
     pub client_ca: Option<PathBuf>,
+    pub credentials_file: Option<PathBuf>,
     pub enable_faults: bool,
 }
 
@@ -197,7 +198,11 @@ pub const OPTIONS: &[OptionSpec] = &[
     row("client_ca", "\"\"", "FILE",
         Text(|draft, text| { draft.client_ca = optional_path(text); Ok(()) }),
         "CA certificates, as PEM. A client with a certificate from them needs no token, and may \
-         read and write all keys, but not administer the cluster. Reloaded when it changes."),
+         read and write all keys unless credentials_file limits it. Reloaded when it changes."),
+    row("credentials_file", "\"\"", "FILE",
+        Text(|draft, text| { draft.credentials_file = optional_path(text); Ok(()) }),
+        "TOML file that declares tokens, and the rights of client certificates \
+         (docs/guides/security.md). Reloaded when it changes."),
     row("heartbeat_interval", "\"100ms\"", "DURATION",
         Time(1, HOUR_MS, |draft, time| draft.timing.heartbeat_interval = time),
         "Interval between leader heartbeats. Must be less than half of \

@@ -199,12 +199,16 @@ impl Validator {
             });
         }
         let client_ca = self.draft.client_ca.take();
-        self.require(has_secret || client_ca.is_none(), &["client_ca", "cluster_secret_file"], || {
-            "without a cluster secret, a node has no TLS and lets every client in. Generate one \
-             with: bitacora secret new --file cluster.secret"
-                .to_owned()
-        });
-        SecurityConfig { secret_file, insecure, custom_certificate: own.0.zip(own.1), client_ca }
+        let credentials_file = self.draft.credentials_file.take();
+        for (name, file) in [("client_ca", &client_ca), ("credentials_file", &credentials_file)] {
+            self.require(has_secret || file.is_none(), &[name, "cluster_secret_file"], || {
+                "without a cluster secret, a node has no TLS and lets every client in. Generate \
+                 one with: bitacora secret new --file cluster.secret"
+                    .to_owned()
+            });
+        }
+        let custom_certificate = own.0.zip(own.1);
+        SecurityConfig { secret_file, insecure, custom_certificate, client_ca, credentials_file }
     }
 
     fn build_node(&mut self) -> Option<NodeConfig> {

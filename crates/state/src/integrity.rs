@@ -6,7 +6,7 @@ use crate::dedup::record_digest;
 use crate::kv::{KEY_OVERHEAD_BYTES, StateView, entry_digest};
 use crate::leases::lease_digest;
 use crate::record::HistoryItem;
-use crate::tokens::token_digest;
+use crate::tokens::{token_digest, tombstone_digest};
 
 /// Something has changed in memory without a log entry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -60,7 +60,9 @@ impl StateView {
         let writes = self.writes.iter().map(|(owner, id, write)| record_digest(owner, id, write));
         let leases = self.leases(None).map(|(id, lease)| lease_digest(id, lease));
         let tokens = self.tokens().map(|(id, it)| token_digest(it.created, &it.encoded(id)));
-        let mut sum = writes.chain(leases).chain(tokens).fold(0, u128::wrapping_add);
+        let tombstones = self.tokens.tombstones.iter().copied().map(tombstone_digest);
+        let mut sum =
+            writes.chain(leases).chain(tokens).chain(tombstones).fold(0, u128::wrapping_add);
         for (key, entry) in self.iter() {
             sum = sum.wrapping_add(checked_digest(key, entry)?);
         }

@@ -51,7 +51,7 @@ pub use self::record::{
 };
 pub use self::record_scan::{RecordPage, RecordScan};
 pub use self::tables::{Frontier, HistorySpan, KeyIndex, ReadError, Records, Tables};
-pub use self::tokens::{TOKENS_MAX, Token};
+pub use self::tokens::{DeclarationStatus, TOKENS_MAX, Token};
 pub use self::txn::TxnAbort;
 pub use self::values::{
     DiscardValues, INLINE_VALUE_MAX_BYTES, LargeValue, Load, ValueSink, Values,
@@ -64,7 +64,6 @@ use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, Value};
 
 use self::changes::ChangeHistory;
 use self::changes::ChangeSource;
-use self::tokens::Tokens;
 use crate::command::txn::{Txn, TxnKind, TxnOp};
 use crate::command::{Command, Expiry, Outcome, Precondition, Proposal, command_hash};
 
@@ -135,8 +134,7 @@ impl State {
         let Proposal { wall_unix_ms, ref principal, ref command, .. } = *proposal;
         let source =
             ChangeSource { index: at.index, wall_unix_ms, owner: principal.as_ref().into() };
-        let denied =
-            principal.as_ref().and_then(|it| self.current.denial_reason(it.token, command));
+        let denied = principal.as_ref().and_then(|it| self.current.denial_reason(it, command));
         let outcome = match denied {
             Some(denied) => Outcome::Denied(denied),
             None => self.execute(source, command)?,
@@ -169,9 +167,10 @@ impl State {
         state.values.first_id = state.iter().filter_map(|(_, it)| it.reference()).count() as u64;
     }
 
-    /// Removes all tokens, before this becomes the state of a new cluster.
+    /// Removes all tokens, before this becomes the state of a new cluster. Revoked ones stay
+    /// revoked, and certificates keep their declared rights.
     pub fn drop_tokens(&mut self) {
-        self.current.tokens = Tokens::default();
+        self.current.tokens.drop_all();
     }
 
     /// Changes the value of a key but not its digest, as faulty memory does.
@@ -269,6 +268,8 @@ impl State {
                 Outcome::Noop
             }
             Command::Token(change) => {
+                // A snapshot in an older format would lose the tombstones.
+                self.current.upgrade_format(command.format());
                 Outcome::Token(self.current.tokens.apply(source.index, change.clone()))
             }
             Command::Discard(cutoff) => {

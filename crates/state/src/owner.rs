@@ -1,6 +1,6 @@
 //! The owner of a lease or of an idempotency key.
 
-use bitacora_types::TokenName;
+use bitacora_types::PrincipalName;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::command::Principal;
@@ -10,20 +10,14 @@ use crate::command::Principal;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Owner(pub(crate) u64);
 
-impl Owner {
-    fn of(name: &str) -> Self {
-        Self(xxh3_64(name.as_bytes()))
-    }
-}
-
-impl From<&TokenName> for Owner {
-    fn from(name: &TokenName) -> Self {
-        Self::of(name.as_str())
+impl From<&PrincipalName> for Owner {
+    fn from(name: &PrincipalName) -> Self {
+        Self(xxh3_64(name.as_str().as_bytes()))
     }
 }
 
 impl From<Option<&Principal>> for Owner {
     fn from(principal: Option<&Principal>) -> Self {
-        principal.map(|principal| Self::of(principal.name.as_str())).unwrap_or_default()
+        principal.map(|principal| Self::from(&principal.name)).unwrap_or_default()
     }
 }

@@ -10,8 +10,8 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bitacora_types::{
-    Index, IndexEntry, Key, NodeName, Position, PrincipalName, Term, TokenName, ValidationError,
-    WriteId, names,
+    Index, IndexEntry, Key, NodeName, Position, PrincipalName, Term, ValidationError, WriteId,
+    names,
 };
 
 use crate::changes::KeyChange;
@@ -85,7 +85,7 @@ pub enum Action {
     /// Allows commands of this format.
     Upgrade(Format),
     /// Changes the token with this name. An unknown token has none.
-    Token(TokenAction, Option<TokenName>),
+    Token(TokenAction, Option<PrincipalName>),
     /// The first entry of this leader.
     Leader(Option<NodeName>),
     /// Changes the members.
@@ -100,6 +100,7 @@ names! {
         Rotate = "rotate",
         Revoke = "revoke",
         Expire = "expire",
+        Declare = "declare",
     }
 }
 
@@ -223,9 +224,12 @@ impl RecordHeader {
         let action = action(state, &proposal.command);
         let author = match (&proposal.principal, &action) {
             (Some(principal), _) => Author::Client(principal.name.clone()),
-            (None, Action::Expiry | Action::Upgrade(_) | Action::Token(TokenAction::Expire, _)) => {
-                Author::Cluster
-            }
+            (
+                None,
+                Action::Expiry
+                | Action::Upgrade(_)
+                | Action::Token(TokenAction::Expire | TokenAction::Declare, _),
+            ) => Author::Cluster,
             (None, _) => Author::Anonymous,
         };
         let write_id = match &proposal.command {
@@ -308,7 +312,12 @@ fn token_action(state: &StateView, change: &TokenChange) -> Action {
         TokenChange::Rotate { new, .. } => {
             Action::Token(TokenAction::Rotate, Some(new.name.clone()))
         }
-        TokenChange::Revoke { name } => Action::Token(TokenAction::Revoke, Some(name.clone())),
+        TokenChange::Revoke { name } => {
+            Action::Token(TokenAction::Revoke, Some(name.clone().into()))
+        }
+        TokenChange::Declare { new, .. } => {
+            Action::Token(TokenAction::Declare, Some(new.name.clone()))
+        }
         TokenChange::Expire { id, .. } => Action::Token(TokenAction::Expire, name(*id)),
     }
 }

@@ -27,7 +27,7 @@ use super::dedup::WriteRecord;
 use super::kv::{KEY_OVERHEAD_BYTES, StateView};
 use super::leases::Lease;
 use super::tokens::Token;
-use crate::command::UnsupportedFormat;
+use crate::command::{Format, UnsupportedFormat};
 use crate::entry_codec::{self, HEADER_BYTES};
 use crate::{Frontier, Owner, ReadError, Values};
 
@@ -117,6 +117,7 @@ pub fn encode<'a>(
         .chain(view.leases(None).map(|(id, lease)| Section::Lease(id, lease)))
         .chain(number(view.tokens_len() as u64))
         .chain(view.tokens().map(|(id, token)| Section::Token(id, token)))
+        .chain(tombstone_list(view).flat_map(number))
         .chain(number(view.compacted_index().get()))
         .chain([view.discarded.index.get(), view.discarded.unix_ms].into_iter().flat_map(number))
         .chain([sequence, value_id, view.changes.changes_end.get()].into_iter().flat_map(number))
@@ -129,6 +130,13 @@ pub fn encode<'a>(
     chunks
 }
 
+/// The number of the tombstones and their ids, if the format has them.
+fn tombstone_list(view: &StateView) -> impl Iterator<Item = u64> + Send {
+    let tombstones = &view.tokens.tombstones;
+    let count = (view.format() >= Format::DECLARATIONS).then_some(tombstones.len() as u64);
+    count.into_iter().chain(tombstones.iter().map(|id| id.get()))
+}
+
 /// Number of bytes that [`encode`] returns in total.
 pub fn encoded_len(view: &StateView, extra: &[u8], form: Form) -> u64 {
     let fixed = [
@@ -136,6 +144,7 @@ pub fn encoded_len(view: &StateView, extra: &[u8], form: Form) -> u64 {
         (view.writes.len() as u64, WRITE_FIXED_BYTES),
         (view.leases_len() as u64, LEASE_BYTES),
         (view.tokens_len() as u64, TOKEN_FIXED_BYTES),
+        (tombstone_list(view).count() as u64, 8),
     ];
     let content = [
         extra.len() as u64,

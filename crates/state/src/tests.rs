@@ -855,6 +855,69 @@ fn a_rotation_keeps_the_old_token_and_a_revocation_removes_both_tn1() {
     }
 }
 
+fn declared(number: u64, name: &str, rights: Rights) -> NewToken {
+    let id = TokenId::declared(number << 2).get();
+    NewToken { expiry: TokenExpiry::NEVER, ..new_token(id, name, rights) }
+}
+
+fn declare(new: &NewToken) -> Option<Proposal> {
+    let change = TokenChange::Declare { old_expiry: EXPIRY, new: Box::new(new.clone()) };
+    Some(proposal(Command::Token(change)))
+}
+
+#[test]
+fn a_declared_token_that_was_revoked_or_has_expired_stays_removed_tn5() {
+    let [first, second] = [1, 2].map(|number| declared(number, "ci", Rights::ADMIN));
+    let revoke = Command::Token(TokenChange::Revoke { name: "ci".parse().unwrap() });
+    let renamed = declared(1, "other", Rights::ADMIN);
+    for removal in [Some(proposal(revoke)), end(first.id.get())] {
+        let entries =
+            [declare(&first), declare(&second), removal, declare(&first), declare(&renamed)];
+        let (mut state, outcomes) = run(&entries);
+        assert_eq!(outcomes[3..], [TokenOutcome::NotFound; 2].map(Outcome::Token));
+        state.drop_tokens();
+        assert_eq!(state.current().declaration_status(&first), DeclarationStatus::Removed);
+        state.current().check_all().unwrap();
+    }
+}
+
+#[test]
+fn a_replaced_token_only_loses_rights_and_can_be_declared_again_before_it_expires() {
+    let read = |prefixes: &[&str]| Rights {
+        read: prefixes.iter().map(|it| it.as_bytes().into()).collect(),
+        ..Rights::default()
+    };
+    let first = declared(1, "ci", read(&["a/", "b/"]));
+    for (new, kept) in [
+        (Rights::ADMIN, read(&["a/", "b/"])),
+        (read(&["a/1"]), read(&["a/1"])),
+        (read(&["b", "c"]), read(&["b/"])),
+    ] {
+        let entries = [declare(&first), declare(&declared(2, "ci", new)), declare(&first)];
+        for (count, expected) in [(2, (kept, EXPIRY)), (3, (first.rights.clone(), first.expiry))] {
+            let token = run(&entries[..count]).0.current().token(first.id).unwrap().clone();
+            assert_eq!((token.rights.clone(), token.expiry), expected);
+        }
+    }
+}
+
+#[test]
+fn declared_rights_limit_a_write_that_a_certificate_has_sent_before_tn6() {
+    let limit = NewToken::for_certificate("cert:ci".parse().unwrap(), Rights::default());
+    let write = |name: &str| {
+        let principal = Principal { token: TokenId::CERTIFICATE, name: name.parse().unwrap() };
+        let delete =
+            Command::Delete { key: "a".parse().unwrap(), precondition: Precondition::None };
+        Some(Proposal { principal: Some(principal), ..proposal(delete) })
+    };
+    let (mut state, outcomes) =
+        run(&[write("cert:ci"), declare(&limit), write("cert:ci"), write("cert:other")]);
+    let denied: Vec<_> = outcomes.iter().map(|it| matches!(it, Outcome::Denied(_))).collect();
+    assert_eq!(denied, [false, false, true, false]);
+    state.drop_tokens();
+    assert_eq!(state.current().declaration_status(&limit), DeclarationStatus::Applied);
+}
+
 /// The same entry, requested with this token.
 fn by(token: u64, entry: Option<Proposal>) -> Option<Proposal> {
     let by = Some(Principal { token: TokenId::new(token), name: "ci".parse().unwrap() });
@@ -1092,7 +1155,7 @@ fn any_entry() -> impl Strategy<Value = Option<Proposal>> {
 
 /// The id of the admin token, or of one that may exist.
 fn any_token() -> impl Strategy<Value = TokenId> {
-    (0..4_u64).prop_map(TokenId::new)
+    prop_oneof![3 => (0..4_u64).prop_map(TokenId::new), 1 => (0..8_u64).prop_map(TokenId::declared)]
 }
 
 fn any_token_change() -> impl Strategy<Value = TokenChange> {
@@ -1106,6 +1169,8 @@ fn any_token_change() -> impl Strategy<Value = TokenChange> {
         .boxed();
     prop_oneof![
         4 => new.clone().prop_map(TokenChange::Create),
+        3 => (expiry(), new.clone().prop_map(Box::new))
+            .prop_map(|(old_expiry, new)| TokenChange::Declare { old_expiry, new }),
         1 => (any_token(), expiry()).prop_map(|(id, expiry)| TokenChange::Renew { id, expiry }),
         2 => (any_token(), expiry(), new.prop_map(Box::new))
             .prop_map(|(old, old_expiry, new)| TokenChange::Rotate { old, old_expiry, new }),

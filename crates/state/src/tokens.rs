@@ -4,16 +4,19 @@
 //!
 //! # Invariants
 //! - TN1 No two tokens have the same id, and none has the id or the name of the admin token. Only
-//!   a rotation gives a name to a second token, and a revocation removes all tokens of its name.
-//! - Only the expiry of a token changes. A renewed token does not expire at its earlier time.
+//!   a rotation or a declaration gives a name to a second token, and a revocation removes all
+//!   tokens of its name.
+//! - Only a declaration changes rights. A renewed token does not expire at its earlier time.
 //! - TN3 A command changes nothing if its token was removed or lacks a right for it.
 //! - TN4 A token attaches keys to a lease, renews it or revokes it only if it may write all its
 //!   keys. A lease without keys belongs to its owner.
-//! - A client certificate allows everything except administration, as in etcd.
+//! - TN5 A declared token that was removed is never valid again.
+//! - TN6 A client certificate has the rights that are declared for its name, or else for `*`.
+//!   Without any, it allows everything except administration.
 
 use std::sync::Arc;
 
-use bitacora_types::{Index, Rights, TokenId, TokenName};
+use bitacora_types::{Index, PrincipalName, Rights, TokenId, TokenName};
 use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -25,18 +28,27 @@ pub const TOKENS_MAX: usize = 10_000;
 /// A token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Token {
-    pub name: TokenName,
+    pub name: PrincipalName,
     /// The SHA-256 hash of its text, which only the client knows.
     pub hash: [u8; 32],
     /// What it may do.
     pub rights: Rights,
-    /// The index of the entry that created it.
+    /// The index of the entry that created it, or that last declared it.
     pub created: Index,
     /// When it expires.
     pub expiry: TokenExpiry,
 }
 
 impl Token {
+    /// When it expires, in milliseconds since 1970; `None` for never.
+    pub fn expires_unix_ms(&self) -> Option<u64> {
+        (self.expiry != TokenExpiry::NEVER).then_some(self.expiry.unix_ms)
+    }
+
+    fn expire_by(&mut self, latest: TokenExpiry) {
+        self.expiry = TokenExpiry { unix_ms: self.expiry.unix_ms.min(latest.unix_ms), ..latest };
+    }
+
     /// The token, encoded as in the command that created it.
     pub(super) fn encoded(&self, id: TokenId) -> Vec<u8> {
         let Self { name, hash, rights, created: _, expiry } = self.clone();
@@ -44,14 +56,31 @@ impl Token {
     }
 }
 
+/// How a declaration compares with the tokens of the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeclarationStatus {
+    /// It would change nothing.
+    Applied,
+    /// It would create the token, or change it.
+    Pending,
+    /// The token was revoked, or has expired after its replacement.
+    Removed,
+    /// Its id is not a declared one, or belongs to another name or another secret.
+    Conflict,
+    /// There are [`TOKENS_MAX`] tokens.
+    TooMany,
+}
+
 /// All tokens.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Tokens {
     pub(super) by_id: OrdMap<TokenId, Arc<Token>>,
-    pub(super) by_name: OrdSet<(TokenName, Index, TokenId)>,
+    pub(super) by_name: OrdSet<(PrincipalName, Index, TokenId)>,
+    /// The declared tokens that were removed (TN5).
+    pub(super) tombstones: OrdSet<TokenId>,
     /// Sum of the lengths of all encoded tokens.
     total_bytes: u64,
-    /// Wrapping sum of the hashes of all tokens.
+    /// Wrapping sum of the hashes of all tokens and tombstones.
     digest_sum: u128,
 }
 
@@ -66,15 +95,20 @@ impl Tokens {
 
     pub(super) fn apply(&mut self, at: Index, change: TokenChange) -> TokenOutcome {
         match change {
+            TokenChange::Declare { old_expiry, new } => self.declare(at, old_expiry, *new),
+            TokenChange::Create(new) if is_declared(&new) => TokenOutcome::Exists,
             TokenChange::Create(new) if self.named(&new.name).next().is_some() => {
                 TokenOutcome::Exists
             }
             TokenChange::Create(new) => self.create(at, new),
-            TokenChange::Renew { id, expiry } if self.is_newest(id) => self.set_expiry(id, expiry),
+            TokenChange::Renew { id, expiry } if self.is_newest(id) && !id.is_declared() => {
+                self.update(id, |token| token.expiry = expiry);
+                TokenOutcome::Applied
+            }
             TokenChange::Renew { .. } => TokenOutcome::NotFound,
             TokenChange::Rotate { old, old_expiry, new } => self.rotate(at, old, old_expiry, *new),
             TokenChange::Revoke { name } => {
-                let ids: Vec<_> = self.named(&name).collect();
+                let ids: Vec<_> = self.named(&name.into()).collect();
                 let removed = ids.into_iter().filter_map(|id| self.remove(id)).count();
                 if removed > 0 { TokenOutcome::Applied } else { TokenOutcome::NotFound }
             }
@@ -85,8 +119,8 @@ impl Tokens {
     /// Does not check that the name is new. Also used to load a snapshot.
     pub(super) fn create(&mut self, created: Index, new: NewToken) -> TokenOutcome {
         let NewToken { id, name, hash, rights, expiry } = new;
-        let is_reserved =
-            [TokenId::ADMIN, TokenId::CERTIFICATE].contains(&id) || name == TokenName::admin();
+        let is_reserved = [TokenId::ADMIN, TokenId::CERTIFICATE].contains(&id)
+            || name == TokenName::admin().into();
         if is_reserved || self.by_id.contains_key(&id) {
             return TokenOutcome::Exists;
         }
@@ -105,18 +139,52 @@ impl Tokens {
         new: NewToken,
     ) -> TokenOutcome {
         let replaced: Vec<_> = self.named(&new.name).collect();
-        if !replaced.contains(&old) {
+        if !replaced.contains(&old)
+            || replaced.iter().any(|id| id.is_declared())
+            || is_declared(&new)
+        {
             return TokenOutcome::NotFound;
         }
         let outcome = self.create(at, new);
         for id in replaced.into_iter().filter(|_| outcome == TokenOutcome::Applied) {
-            let before = self.by_id.get(&id).map_or(0, |token| token.expiry.unix_ms);
-            self.set_expiry(
-                id,
-                TokenExpiry { unix_ms: before.min(old_expiry.unix_ms), ..old_expiry },
-            );
+            self.update(id, |token| token.expire_by(old_expiry));
         }
         outcome
+    }
+
+    pub(super) fn declaration_status(&self, new: &NewToken) -> DeclarationStatus {
+        if self.tombstones.contains(&new.id) {
+            return DeclarationStatus::Removed;
+        }
+        match self.by_id.get(&new.id) {
+            _ if !new.id.is_declared() => DeclarationStatus::Conflict,
+            Some(old) if old.name != new.name || old.hash != new.hash => {
+                DeclarationStatus::Conflict
+            }
+            Some(old) if old.rights == new.rights && old.expiry == new.expiry => {
+                DeclarationStatus::Applied
+            }
+            None if self.by_id.len() >= TOKENS_MAX => DeclarationStatus::TooMany,
+            Some(_) | None => DeclarationStatus::Pending,
+        }
+    }
+
+    fn declare(&mut self, at: Index, old_expiry: TokenExpiry, new: NewToken) -> TokenOutcome {
+        match self.declaration_status(&new) {
+            DeclarationStatus::Pending => self.take(new.id),
+            DeclarationStatus::Applied | DeclarationStatus::Conflict => {
+                return TokenOutcome::Exists;
+            }
+            DeclarationStatus::Removed => return TokenOutcome::NotFound,
+            DeclarationStatus::TooMany => return TokenOutcome::TooMany,
+        };
+        for id in self.named(&new.name).collect::<Vec<_>>() {
+            self.update(id, |token| {
+                token.expire_by(old_expiry);
+                token.rights = token.rights.limited_to(&new.rights);
+            });
+        }
+        self.create(at, new)
     }
 
     /// Also removes the tokens that this one has replaced. Otherwise one of them would be the
@@ -135,16 +203,17 @@ impl Tokens {
         self.by_id.get(&id).is_some_and(|token| self.named(&token.name).next_back() == Some(id))
     }
 
-    fn set_expiry(&mut self, id: TokenId, expiry: TokenExpiry) -> TokenOutcome {
-        let Some(token) = self.remove(id) else { return TokenOutcome::NotFound };
-        self.insert(id, Token { expiry, ..Token::clone(&token) });
-        TokenOutcome::Applied
+    fn update(&mut self, id: TokenId, change: impl FnOnce(&mut Token)) {
+        if let Some(mut token) = self.take(id).map(Arc::unwrap_or_clone) {
+            change(&mut token);
+            self.insert(id, token);
+        }
     }
 
     /// The tokens with this name, the oldest first.
     pub(super) fn named(
         &self,
-        name: &TokenName,
+        name: &PrincipalName,
     ) -> impl DoubleEndedIterator<Item = TokenId> + use<'_> {
         let bound = |number| (name.clone(), Index::new(number), TokenId::new(number));
         self.by_name.range(bound(0)..=bound(u64::MAX)).map(|(.., id)| *id)
@@ -158,7 +227,32 @@ impl Tokens {
         self.by_id.insert(id, Arc::new(token));
     }
 
+    /// Also used to load a snapshot.
+    pub(super) fn add_tombstone(&mut self, id: TokenId) {
+        if self.tombstones.insert(id).is_none() {
+            self.digest_sum = self.digest_sum.wrapping_add(tombstone_digest(id));
+        }
+    }
+
+    /// Keeps what restricts clients: tombstones, and the rights of certificates.
+    pub(super) fn drop_all(&mut self) {
+        for (id, token) in self.by_id.clone() {
+            if !token.name.is_certificate() {
+                self.take(id);
+            }
+        }
+    }
+
     fn remove(&mut self, id: TokenId) -> Option<Arc<Token>> {
+        let token = self.take(id)?;
+        if id.is_declared() {
+            self.add_tombstone(id);
+        }
+        Some(token)
+    }
+
+    /// Leaves no tombstone.
+    fn take(&mut self, id: TokenId) -> Option<Arc<Token>> {
         let token = self.by_id.remove(&id)?;
         let encoded = token.encoded(id);
         self.total_bytes = self.total_bytes.saturating_sub(encoded.len() as u64);
@@ -166,6 +260,14 @@ impl Tokens {
         self.by_name.remove(&(token.name.clone(), token.created, id));
         Some(token)
     }
+}
+
+fn is_declared(token: &NewToken) -> bool {
+    token.id.is_declared() || token.name.is_certificate()
+}
+
+pub(super) fn tombstone_digest(id: TokenId) -> u128 {
+    xxh3_128(&id.get().to_le_bytes())
 }
 
 pub(super) fn token_digest(created: Index, encoded: &[u8]) -> u128 {

@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
-use bitacora_types::{Index, Key, LeaseId, TokenId, TokenName, WriteId};
+use bitacora_types::{Index, Key, LeaseId, PrincipalName, TokenId, TokenName, WriteId};
 
 use crate::changes::ChangeSource;
-use crate::command::{Command, Denied, Outcome, encode_outcome};
+use crate::command::{
+    Command, Denied, NewToken, Outcome, Principal, certificate_token_ids, encode_outcome,
+};
 use crate::dedup::WriteRecord;
 use crate::kv::StateView;
 use crate::leases::Lease;
 use crate::owner::Owner;
-use crate::tokens::Token;
+use crate::tokens::{DeclarationStatus, Token};
 
 impl StateView {
     /// The owner's write with this id, if it was applied or cancelled and is not evicted.
@@ -77,7 +79,7 @@ impl StateView {
 
     /// The newest token with this name.
     pub fn newest_token(&self, name: &TokenName) -> Option<(TokenId, &Arc<Token>)> {
-        let id = self.tokens.named(name).next_back()?;
+        let id = self.tokens.named(&name.clone().into()).next_back()?;
         Some((id, self.token(id)?))
     }
 
@@ -86,15 +88,37 @@ impl StateView {
         self.tokens.by_name.iter().filter_map(|(.., id)| Some((*id, self.token(*id)?)))
     }
 
+    /// What declaring this token would do.
+    pub fn declaration_status(&self, new: &NewToken) -> DeclarationStatus {
+        self.tokens.declaration_status(new)
+    }
+
+    /// The declared rights of a certificate, as a token with its name (TN6).
+    pub fn certificate_token(&self, name: &PrincipalName) -> Option<Arc<Token>> {
+        let [own, others] = certificate_token_ids(name).map(|id| self.token(id));
+        let rename = |it: &Arc<Token>| Arc::new(Token { name: name.clone(), ..Token::clone(it) });
+        own.cloned().or_else(|| others.map(rename))
+    }
+
+    /// The token that limits a client. `None` for the admin token, and for a certificate without
+    /// declared rights (TN6).
+    pub fn limiting_token(&self, principal: &Principal) -> Result<Option<Arc<Token>>, Denied> {
+        match principal.token {
+            TokenId::ADMIN => Ok(None),
+            TokenId::CERTIFICATE => Ok(self.certificate_token(&principal.name)),
+            id => self.token(id).cloned().map(Some).ok_or(Denied::ExpiredOrRevoked),
+        }
+    }
+
     /// Why the token of a request does not allow its command (TN3).
-    pub fn denial_reason(&self, token: TokenId, command: &Command) -> Option<Denied> {
-        if token == TokenId::ADMIN {
-            return None;
+    pub fn denial_reason(&self, principal: &Principal, command: &Command) -> Option<Denied> {
+        if principal.token == TokenId::CERTIFICATE && command.needs_admin() {
+            return Some(Denied::NotAdmin);
         }
-        if token == TokenId::CERTIFICATE {
-            return command.needs_admin().then_some(Denied::NotAdmin);
-        }
-        let Some(token) = self.token(token) else { return Some(Denied::ExpiredOrRevoked) };
+        let token = match self.limiting_token(principal) {
+            Ok(token) => token?,
+            Err(denied) => return Some(denied),
+        };
         if token.rights.admin {
             return None;
         }
@@ -105,7 +129,7 @@ impl StateView {
             {
                 return None;
             }
-            let is_denied = |lease: &LeaseId| !self.may_use_lease(token, *lease);
+            let is_denied = |lease: &LeaseId| !self.may_use_lease(&token, *lease);
             command.used_leases().into_iter().find(is_denied).map(Denied::Lease)
         })
     }

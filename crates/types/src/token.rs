@@ -22,6 +22,18 @@ impl TokenId {
     /// Stands for every client certificate. No token has it.
     pub const CERTIFICATE: Self = Self(u64::MAX);
 
+    const DECLARED_BIT: u64 = 1 << 63;
+
+    /// The id of a declared token, from a random number. A cluster never issues such an id.
+    pub const fn declared(random: u64) -> Self {
+        Self(Self::DECLARED_BIT | random >> 2)
+    }
+
+    /// Whether its token comes from a credentials file.
+    pub const fn is_declared(self) -> bool {
+        self.0 & Self::DECLARED_BIT != 0 && self.0 != Self::CERTIFICATE.0
+    }
+
     /// Wraps the number.
     pub const fn new(number: u64) -> Self {
         Self(number)
@@ -93,6 +105,11 @@ impl PrincipalName {
         Self(name.into())
     }
 
+    /// Whether it names a client certificate.
+    pub fn is_certificate(&self) -> bool {
+        self.0.starts_with(Self::CERTIFICATE_PREFIX)
+    }
+
     /// The name as text.
     pub fn as_str(&self) -> &str {
         &self.0
@@ -138,7 +155,7 @@ names! {
 pub type Prefix = Box<[u8]>;
 
 /// What a token may do.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Rights {
     /// The keys that it may read.
     pub read: Vec<Prefix>,
@@ -154,6 +171,36 @@ impl Rights {
     /// All rights.
     pub const ADMIN: Self =
         Self { read: Vec::new(), write: Vec::new(), metrics: false, admin: true };
+
+    /// The rights of a client certificate, unless others are declared for its name.
+    pub fn of_certificate() -> Self {
+        let all = || vec![Prefix::default()];
+        Self { read: all(), write: all(), metrics: true, admin: false }
+    }
+
+    /// Whether these rights allow all that `other` allows.
+    pub fn covers(&self, other: &Self) -> bool {
+        self == other || other.retained_by(self) == *other
+    }
+
+    /// Rights that both `self` and `limit` cover, with no more prefixes than one of them has.
+    #[must_use]
+    pub fn limited_to(&self, limit: &Self) -> Self {
+        if self.covers(limit) { limit.clone() } else { self.retained_by(limit) }
+    }
+
+    fn retained_by(&self, limit: &Self) -> Self {
+        let retain = |prefixes: &[Prefix], allowed: &[Prefix]| {
+            let is_allowed = |it: &&Prefix| allowed.iter().any(|start| it.starts_with(start));
+            prefixes.iter().filter(|it| limit.admin || is_allowed(it)).cloned().collect()
+        };
+        Self {
+            read: retain(&self.read, &limit.read),
+            write: retain(&self.write, &limit.write),
+            metrics: self.metrics && (limit.metrics || limit.admin),
+            admin: self.admin && limit.admin,
+        }
+    }
 
     /// Checks the number of the prefixes and their lengths.
     pub fn validated(self) -> Result<Self, ValidationError> {

@@ -220,6 +220,7 @@ impl From<StoreError> for ApiError {
             | StoreError::TxnFailed(_)
             | StoreError::PermissionDenied(_)
             | StoreError::NoSuchToken(_)
+            | StoreError::DeclaredToken(_)
             | StoreError::RecordNotFound(_)
             | StoreError::RecordPartlyHidden(_)
             | StoreError::Undo(..)

@@ -120,8 +120,8 @@ fn tenant(access: &Access, request: &Request) -> Tenant {
     let address = request.extensions().get().map(|client: &Client| client.address);
     match access {
         Access::Anonymous => Tenant::Anonymous,
-        Access::Admin(_) => Tenant::Token(TokenName::admin()),
-        Access::Token(_, token) => Tenant::Token(token.name.clone()),
+        Access::Admin(_) => Tenant::Token(TokenName::admin().into()),
+        Access::Token(_, token) => token.name.clone().into(),
         Access::Certificate(name) => Tenant::Certificate(name.clone()),
         Access::Node(_) => forwarded().unwrap_or(Tenant::Node),
         Access::AuthDisabled => {

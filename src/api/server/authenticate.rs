@@ -17,7 +17,9 @@ use super::admit::forwarded_tenant;
 use crate::api::App;
 use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::auth::audit;
-use crate::api::common::auth::bearer::{find_admin_key, parse_authorization, resolve_access};
+use crate::api::common::auth::bearer::{
+    find_admin_key, parse_authorization, resolve_access, resolve_certificate,
+};
 use crate::api::common::auth::policy::{AuthPolicy, ConnectionTrust};
 use crate::api::common::error::ApiError;
 use crate::api::common::headers::{ADDRESSEE, FORWARDED_BY};
@@ -43,6 +45,10 @@ pub(super) async fn authenticate(
         (Ok(None), _) if app.auth.may_act_as_node(request.extensions()) => Ok(peer_access(request)),
         (Ok(None), Some(name)) => Ok(Access::Certificate(name.clone())),
         (credentials, _) => resolve_access(app, permission, credentials).await,
+    };
+    let access = match access {
+        Ok(Access::Certificate(name)) => resolve_certificate(app, permission, name).await,
+        access => access,
     };
     let access = match access {
         // A health check must not fail because of its token.

@@ -409,7 +409,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .query(params::LEADER_READ)
         .optional_body(&[(JSON, "Renewal")])
         .responses(&[(200, JSON, "RenewedToken")])
-        .errors(&[LEADER_ERRORS, WRITE_ERRORS, JSON_ERRORS, &[TokenNotFound]]),
+        .errors(&[LEADER_ERRORS, WRITE_ERRORS, JSON_ERRORS, &[ChangeRefused, TokenNotFound]]),
     post(
         "/v1/tokens/{name}/rotate",
         Admin,

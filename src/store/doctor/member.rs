@@ -61,6 +61,7 @@ const MEMBER_CHECKS: &[fn(&MemberReport, &Report) -> CheckResult] = &[
     clock_skew,
     security::expiring_certificates,
     security::failed_reload,
+    security::credentials_mismatch,
 ];
 
 /// All findings about a member.

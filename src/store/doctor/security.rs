@@ -122,6 +122,19 @@ pub(super) fn failed_reload(_: &MemberReport, report: &Report) -> Option<Finding
     })
 }
 
+/// The credentials file of a node differs from the tokens of the cluster.
+pub(super) fn credentials_mismatch(_: &MemberReport, report: &Report) -> Option<Finding> {
+    let errors = &report.security.as_ref()?.credential_errors;
+    (!errors.is_empty()).then(|| {
+        Severity::Warning.finding(
+            "credentials_mismatch",
+            format!("credentials_file is not fully in effect: {}", errors.join(". ")),
+            "correct each of these, with the same files on all nodes; they reload them within 2 \
+             seconds",
+        )
+    })
+}
+
 /// Not all nodes have the same secret. Names the next step of the rotation.
 pub(super) fn unfinished_secret_rotation(input: &DiagnosisInput<'_>) -> Option<Finding> {
     let (_, one) = reported_security(input).max_by_key(|(_, security)| security.keys.len())?;

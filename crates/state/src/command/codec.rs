@@ -49,6 +49,7 @@ const KIND_ROTATE_TOKEN: u8 = 15;
 const KIND_EXPIRE_TOKEN: u8 = 16;
 const KIND_UNDO: u8 = 17;
 const KIND_DISCARD: u8 = 18;
+const KIND_DECLARE_TOKEN: u8 = 19;
 
 /// Why bytes cannot be decoded as a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -134,6 +135,7 @@ const fn command_kind(command: &Command) -> u8 {
         Command::Token(TokenChange::Rotate { .. }) => KIND_ROTATE_TOKEN,
         Command::Token(TokenChange::Revoke { .. }) => KIND_REVOKE_TOKEN,
         Command::Token(TokenChange::Expire { .. }) => KIND_EXPIRE_TOKEN,
+        Command::Token(TokenChange::Declare { .. }) => KIND_DECLARE_TOKEN,
         Command::Discard(_) => KIND_DISCARD,
     }
 }
@@ -184,7 +186,7 @@ fn put_body(out: &mut BytesMut, command: &Command) {
 /// Decodes a proposal.
 pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
     let mut input = Decoder(bytes);
-    input.format()?;
+    let format = input.format()?;
     let kind = input.u8("kind")?;
     let wall_unix_ms = input.u64("wall clock")?;
     let origin = input.text("origin")?;
@@ -197,6 +199,9 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
         }
         kind => (None, input.command(kind)?),
     };
+    if format != command.format() {
+        return Err(DecodeError::Unknown { what: "format for this command", found: format.get() });
+    }
     let proposal = Proposal { wall_unix_ms, origin, principal, command };
     match input.0.len() {
         0 => Ok(proposal),
@@ -318,6 +323,7 @@ impl<'a> Decoder<'a> {
             KIND_REVOKE_TOKEN => {
                 Command::Token(TokenChange::Revoke { name: self.text("token name")? })
             }
+            KIND_DECLARE_TOKEN => Command::Token(self.read_token_declaration()?),
             KIND_EXPIRE_TOKEN => Command::Token(self.read_token_expiration()?),
             kind => self.body(kind)?,
         })

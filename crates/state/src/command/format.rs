@@ -10,8 +10,10 @@ pub struct Format(u8);
 impl Format {
     /// A new cluster starts with this format.
     pub const OLDEST: Self = Self(12);
+    /// Adds declared credentials.
+    pub const DECLARATIONS: Self = Self(13);
     /// The newest format that this release reads.
-    pub const NEWEST: Self = Self(12);
+    pub const NEWEST: Self = Self::DECLARATIONS;
 
     /// Any format, for example that of a peer with a newer release.
     pub const fn new(number: u8) -> Self {

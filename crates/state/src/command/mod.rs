@@ -15,7 +15,9 @@ pub use self::codec::{
 };
 pub use self::format::{Format, UnsupportedFormat};
 pub use self::rights::Denied;
-pub use self::token::{NewToken, Principal, TokenChange, TokenExpiry, TokenOutcome};
+pub use self::token::{
+    NewToken, Principal, TokenChange, TokenExpiry, TokenOutcome, certificate_token_ids,
+};
 
 use std::collections::BTreeSet;
 
@@ -122,6 +124,7 @@ impl Command {
     pub fn format(&self) -> Format {
         match self {
             Self::Idempotent { command, .. } => command.format(),
+            Self::Token(TokenChange::Declare { .. }) => Format::DECLARATIONS,
             Self::Put { .. }
             | Self::Delete { .. }
             | Self::Txn(_)
@@ -163,9 +166,9 @@ impl Command {
         match self.without_write_id() {
             Self::Put { expiry: Expiry::Never, .. }
             | Self::Idempotent { .. }
-            | Self::Token(TokenChange::Create(_) | TokenChange::Rotate { .. }) => {
-                StateGrowth::Permanent
-            }
+            | Self::Token(
+                TokenChange::Create(_) | TokenChange::Rotate { .. } | TokenChange::Declare { .. },
+            ) => StateGrowth::Permanent,
             Self::Put { value, .. } => StateGrowth::leased(value),
             Self::Delete { .. }
             | Self::Upgrade { .. }

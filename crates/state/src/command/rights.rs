@@ -13,8 +13,8 @@ use super::{Command, Expiry, Precondition};
 /// Why a token does not allow a command.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
-    /// There is no such token any more.
-    #[error("the token has expired, or an administrator has revoked it; request a new one")]
+    /// There is no such token any more, or it has lost rights since the request began.
+    #[error("the token has expired, or an administrator has revoked it or reduced its rights")]
     ExpiredOrRevoked,
     /// Only an administrator may do this.
     #[error("this needs a token with the right admin")]

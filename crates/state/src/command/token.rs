@@ -1,6 +1,7 @@
 //! Commands that change tokens, and the token of a request.
 
 use bitacora_types::{PrincipalName, Rights, TokenId, TokenName};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The token or the certificate of a client's request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +32,14 @@ pub enum TokenChange {
         /// The token that replaces it.
         new: Box<NewToken>,
     },
+    /// Makes this the newest token of its name, or changes its rights. Changes nothing if the token
+    /// was removed before.
+    Declare {
+        /// As for a rotation. The other tokens of the name also lose the rights that it lacks.
+        old_expiry: TokenExpiry,
+        /// A token whose id is [declared](TokenId::declared).
+        new: Box<NewToken>,
+    },
     /// Removes all tokens with this name.
     Revoke {
         /// Their name.
@@ -54,18 +63,37 @@ pub struct TokenExpiry {
     pub unix_ms: u64,
 }
 
+impl TokenExpiry {
+    /// The expiry of a declared token, until another one replaces it.
+    pub const NEVER: Self = Self { ttl_ms: 0, unix_ms: u64::MAX };
+}
+
 /// A token that does not exist yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewToken {
     /// Its id, a random number.
     pub id: TokenId,
-    pub name: TokenName,
+    pub name: PrincipalName,
     /// The SHA-256 hash of its text, which only the client knows.
     pub hash: [u8; 32],
     /// What it may do.
     pub rights: Rights,
     /// When it expires.
     pub expiry: TokenExpiry,
+}
+
+impl NewToken {
+    /// The rights of the client certificates with this name, as a token that has no text.
+    pub fn for_certificate(name: PrincipalName, rights: Rights) -> Self {
+        let [id, _] = certificate_token_ids(&name);
+        Self { id, name, hash: [0; 32], rights, expiry: TokenExpiry::NEVER }
+    }
+}
+
+/// The ids of the tokens that can have the rights of a certificate, in order: that of its name, and
+/// that of the name `*`, which stands for all others.
+pub fn certificate_token_ids(name: &PrincipalName) -> [TokenId; 2] {
+    [name.as_str(), "cert:*"].map(|name| TokenId::declared(xxh3_64(name.as_bytes())))
 }
 
 /// What a [`TokenChange`] did.
@@ -77,6 +105,6 @@ pub enum TokenOutcome {
     Exists,
     /// The token limit is reached. Nothing changed.
     TooMany,
-    /// There is no such token. Nothing changed.
+    /// There is no such token any more. Nothing changed.
     NotFound,
 }

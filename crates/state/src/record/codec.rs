@@ -3,7 +3,7 @@
 use std::str::FromStr;
 use std::sync::Arc;
 
-use bitacora_types::{Index, Key, NodeName, Position, Term, TokenName, WriteId};
+use bitacora_types::{Index, Key, NodeName, Position, PrincipalName, Term, WriteId};
 use bytes::{Buf, BufMut};
 
 use super::{Action, HistoryItem, RecordHeader, RecordOutcome, Rejection, TokenAction};
@@ -119,7 +119,7 @@ fn put_action(out: &mut Vec<u8>, action: &Action) {
         Action::Token(action, name) => {
             out.put_u8(9);
             put_text(out, Some(action.as_str()));
-            put_text(out, name.as_ref().map(TokenName::as_str));
+            put_text(out, name.as_ref().map(PrincipalName::as_str));
         }
         Action::Leader(name) => {
             out.put_u8(10);

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::sync::mpsc::{self, Sender};
 
-use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, Value, WriteId};
+use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, TokenId, Value, WriteId};
 
 use super::{ENTRY_FIXED, Form, SnapshotError};
 use crate::changes::ChangeHistory;
@@ -137,6 +137,9 @@ impl<'a, R: Read> Decoder<'a, R> {
         omitted: u128,
     ) -> Result<(), SnapshotError> {
         view.tokens = self.tokens(view.applied())?;
+        if view.format() >= Format::DECLARATIONS {
+            self.tombstones(&mut view.tokens)?;
+        }
         view.compacted_index = Index::new(self.u64("compacted index")?);
         view.discarded.index = Index::new(self.u64("discarded index")?);
         view.discarded.unix_ms = self.u64("discarded time")?;
@@ -354,6 +357,17 @@ impl<'a, R: Read> Decoder<'a, R> {
             }
         }
         Ok(tokens)
+    }
+
+    fn tombstones(&mut self, tokens: &mut Tokens) -> Result<(), SnapshotError> {
+        for _ in 0..self.u64("tombstones")? {
+            let id = TokenId::new(self.u64("tombstone")?);
+            if tokens.tombstones.get_max() >= Some(&id) || tokens.by_id.contains_key(&id) {
+                return Err(SnapshotError::Corrupt("the tombstone of a token is not valid"));
+            }
+            tokens.add_tombstone(id);
+        }
+        Ok(())
     }
 
     fn entry(&mut self) -> Result<(Key, IndexEntry), SnapshotError> {

@@ -6,6 +6,7 @@
 //!   check them.
 //! - An error says which right is missing, never whether a key exists.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,11 +15,11 @@ use bitacora_security::secret::KeyId;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_state::command::{Denied, Principal};
 use bitacora_state::{Action, HistoryItem, Owner};
-use bitacora_types::{Key, PrincipalName, Right, TokenId, TokenName};
+use bitacora_types::{Key, PrincipalName, Right, Rights, TokenId, TokenName};
 
 use crate::api::App;
 use crate::api::common::error::ApiError;
-use crate::store::{ErrorCode, LeaseReport, StoreError, Token};
+use crate::store::{ErrorCode, LeaseReport, StoreError, Token, TokenLookup};
 
 /// If the data of a node is older than this, the node may have missed a token revocation.
 pub(crate) const DATA_MAX_AGE: Duration = Duration::from_secs(10);
@@ -55,9 +56,9 @@ pub(crate) enum Access {
     Admin(KeyId),
     /// Another node, which lets this client in without a token.
     Node(KeyId),
-    /// A stored token.
+    /// A stored token, or a certificate with declared rights.
     Token(TokenId, Arc<Token>),
-    /// A certificate from `client_ca`. Its connection is closed when it becomes invalid.
+    /// Another certificate from `client_ca`. Its connection is closed when it becomes invalid.
     Certificate(PrincipalName),
 }
 
@@ -110,16 +111,25 @@ impl Access {
         }
     }
 
-    /// Checks that the token is still valid. Call it before sending a response that was built after
-    /// the first check. A partitioned node cannot know, and fails.
+    /// Checks that the token is still valid, and has lost no right. Call it before sending a response
+    /// that was built after the first check. A partitioned node cannot know, and fails.
     pub(crate) fn revalidate(&self, app: &App) -> Result<(), StoreError> {
         let is_valid = match self {
-            Self::AuthDisabled | Self::Anonymous | Self::Certificate(_) => true,
-            Self::Admin(key) | Self::Node(key) => app.auth.trusts_key(*key),
-            Self::Token(id, _) => match app.store.staleness() {
-                Some(age) if age >= DATA_MAX_AGE => return Err(StoreError::Stale { age }),
-                _ => app.store.token(*id).is_some(),
+            Self::AuthDisabled | Self::Anonymous => true,
+            Self::Certificate(name) => match app.store.find_certificate(name) {
+                TokenLookup::Found(now) => now.rights.covers(&Rights::of_certificate()),
+                TokenLookup::Pending => false,
+                TokenLookup::Absent => true,
             },
+            Self::Admin(key) | Self::Node(key) => app.auth.trusts_key(*key),
+            Self::Token(id, token) => {
+                let found = match (app.store.staleness(), *id) {
+                    (Some(age), _) if age >= DATA_MAX_AGE => return Err(StoreError::Stale { age }),
+                    (_, TokenId::CERTIFICATE) => app.store.find_certificate(&token.name),
+                    (_, id) => app.store.find_token(id),
+                };
+                matches!(found, TokenLookup::Found(now) if now.rights.covers(&token.rights))
+            }
         };
         if is_valid { Ok(()) } else { Err(StoreError::PermissionDenied(Denied::ExpiredOrRevoked)) }
     }
@@ -180,12 +190,22 @@ impl Access {
         }
     }
 
+    /// Equal for two clients only if [`Self::may_see`] is the same for them.
+    pub(crate) fn cache_key(&self) -> String {
+        let rights = match self {
+            Self::Token(_, token) => Some(&token.rights),
+            _ => None,
+        };
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(rights);
+        format!("{:?} {hash}", self.principal())
+    }
+
     /// The principal to record in the log.
     pub(crate) fn principal(&self) -> Option<Principal> {
         let (token, name) = match self {
             Self::AuthDisabled | Self::Anonymous | Self::Node(_) => return None,
             Self::Admin(_) => (TokenId::ADMIN, TokenName::admin().into()),
-            Self::Token(id, token) => (*id, token.name.clone().into()),
+            Self::Token(id, token) => (*id, token.name.clone()),
             Self::Certificate(name) => (TokenId::CERTIFICATE, name.clone()),
         };
         Some(Principal { token, name })

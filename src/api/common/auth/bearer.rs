@@ -1,5 +1,6 @@
-//! Parses the bearer token of a request and resolves its access.
+//! Parses the bearer token of a request, and resolves the access of a token or a certificate.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, header};
@@ -7,14 +8,14 @@ use bitacora_security::certificates::CertificateAuthority;
 use bitacora_security::keyring::Keyring;
 use bitacora_security::secret::KeyId;
 use bitacora_security::token::TokenText;
-use bitacora_types::TokenId;
+use bitacora_types::{PrincipalName, TokenId};
 use tokio::time::{Instant, sleep};
 
 use super::access::{Access, DATA_MAX_AGE, Permission, unauthenticated_error};
 use super::policy::AuthPolicy;
 use crate::api::App;
 use crate::api::common::error::ApiError;
-use crate::store::{Consistency, ErrorCode};
+use crate::store::{Consistency, ErrorCode, Token, TokenLookup};
 
 /// How long a node that does not know a token waits for newer data.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,37 +55,77 @@ pub(crate) async fn resolve_access(
     credentials: Result<Option<TokenText>, ApiError>,
 ) -> Result<Access, ApiError> {
     let Some(text) = credentials? else { return Ok(Access::Anonymous) };
-    let (id, may_wait) = (TokenId::new(text.id()), permission != Permission::Public);
-    let deadline = Instant::now() + if may_wait { CATCH_UP_TIMEOUT } else { Duration::ZERO };
-    let unknown = || {
-        unauthenticated_error(
-            "this token is not valid: it has expired, was revoked or never existed",
-        )
-    };
+    let (id, deadline) = (TokenId::new(text.id()), catch_up_deadline(permission));
     if id == TokenId::ADMIN {
-        return find_admin_key(&app.auth, &text).map(Access::Admin).ok_or_else(unknown);
+        return find_admin_key(&app.auth, &text).map(Access::Admin).ok_or_else(invalid_token_error);
     }
-    if may_wait && app.store.token(id).is_none() {
+    if permission != Permission::Public && app.store.token(id).is_none() {
         // It may be new. Every client can send wrong tokens, but their barriers share one message.
         let barrier = app.store.read_barrier(Consistency::Linearizable, deadline);
         barrier.await.map_err(|_| partitioned_error())?;
     }
+    let find = || match app.store.find_token(id) {
+        TokenLookup::Found(token) if !text.matches_hash(&token.hash) => TokenLookup::Absent,
+        found => found,
+    };
+    let token = wait_for_token(app, permission, find, deadline).await?;
+    token.map(|token| Access::Token(id, token)).ok_or_else(invalid_token_error)
+}
+
+/// Finds the declared rights of a certificate. If this node declares some, the certificate is
+/// refused until they are applied.
+pub(crate) async fn resolve_certificate(
+    app: &App,
+    permission: Permission,
+    name: PrincipalName,
+) -> Result<Access, ApiError> {
+    let find = || app.store.find_certificate(&name);
+    Ok(match wait_for_token(app, permission, find, catch_up_deadline(permission)).await? {
+        Some(token) => Access::Token(TokenId::CERTIFICATE, token),
+        None => Access::Certificate(name),
+    })
+}
+
+fn catch_up_deadline(permission: Permission) -> Instant {
+    let may_wait = permission != Permission::Public;
+    Instant::now() + if may_wait { CATCH_UP_TIMEOUT } else { Duration::ZERO }
+}
+
+/// Waits until the token is absent, or a state that is recent enough has it.
+async fn wait_for_token(
+    app: &App,
+    permission: Permission,
+    find: impl Fn() -> TokenLookup,
+    deadline: Instant,
+) -> Result<Option<Arc<Token>>, ApiError> {
     loop {
         let age = app.store.staleness().unwrap_or(Duration::MAX);
-        match app.store.token(id) {
-            Some(token) if text.matches_hash(&token.hash) => {
-                // Monitoring matters most when there is no leader.
-                if age < DATA_MAX_AGE || permission == Permission::Metrics {
-                    return Ok(Access::Token(id, token));
-                }
+        let error: fn() -> ApiError = match find() {
+            // Monitoring matters most when there is no leader.
+            TokenLookup::Found(token)
+                if age < DATA_MAX_AGE || permission == Permission::Metrics =>
+            {
+                return Ok(Some(token));
             }
-            _ => return Err(unknown()),
-        }
+            TokenLookup::Found(_) => partitioned_error,
+            TokenLookup::Pending => pending_error,
+            TokenLookup::Absent => return Ok(None),
+        };
         if Instant::now() >= deadline {
-            return Err(partitioned_error());
+            return Err(error());
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+fn invalid_token_error() -> ApiError {
+    unauthenticated_error("this token is not valid: it has expired, was revoked or never existed")
+}
+
+fn pending_error() -> ApiError {
+    let reason = "this node declares the rights of this client, but the leader has not applied them \
+                  yet; if this lasts, run bitacora doctor";
+    ApiError::new(ErrorCode::NotReady, reason).with_retry_after(Duration::from_secs(1))
 }
 
 fn partitioned_error() -> ApiError {

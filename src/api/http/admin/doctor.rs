@@ -126,6 +126,12 @@ fn security(app: &App) -> Security {
         tls_cert_expires_unix_ms: tls_cert.map(whole_ms),
         client_ca_expires_unix_ms: client_ca.map(whole_ms),
         reload_errors: app.auth.keyring().map(Keyring::reload_errors).unwrap_or_default(),
+        credential_errors: app
+            .store
+            .credential_errors()
+            .into_iter()
+            .take(TOKENS_REPORTED_MAX)
+            .collect(),
         insecure: app.config.security.insecure.as_str().to_owned(),
         keys: keys.iter().map(|key| key.id().to_string()).collect(),
         retired_key: app.auth.keyring().and_then(Keyring::retired_key).map(|it| it.to_string()),

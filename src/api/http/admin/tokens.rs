@@ -10,7 +10,7 @@ use bitacora_api::{
 };
 use bitacora_security::token::TokenText;
 use bitacora_state::command::{Command, NewToken, Outcome, TokenChange, TokenOutcome};
-use bitacora_types::{Prefix, Rights, TokenId, TokenName, parse_duration, whole_ms};
+use bitacora_types::{Prefix, PrincipalName, Rights, TokenId, TokenName, parse_duration, whole_ms};
 use bytes::Bytes;
 
 use crate::api::App;
@@ -21,12 +21,10 @@ use crate::api::http::extract::{
     Context, PathParam, WithBody, parse_json_object, parse_optional_json,
 };
 use crate::api::http::params::{self};
-use crate::store::{ErrorCode, Store, StoreError, Token};
+use crate::store::{ErrorCode, GRACE_DEFAULT, Store, StoreError, Token};
 
 /// The default lifetime of a token.
 const TTL_DEFAULT: Duration = Duration::from_hours(90 * 24);
-/// The default time for which a token stays valid after its rotation.
-const GRACE_DEFAULT: Duration = Duration::from_hours(24);
 
 fn parse_prefix(prefix: TokenPrefix) -> Result<Prefix, ApiError> {
     match prefix {
@@ -69,7 +67,7 @@ pub(crate) async fn create(
     })
 }
 
-fn check_outcome(outcome: TokenOutcome, name: &TokenName) -> Result<(), ApiError> {
+fn check_outcome(outcome: TokenOutcome, name: &PrincipalName) -> Result<(), ApiError> {
     let refused = |code, detail: &str| Err(ApiError::new(code, detail));
     match outcome {
         TokenOutcome::Applied => Ok(()),
@@ -86,7 +84,7 @@ fn check_outcome(outcome: TokenOutcome, name: &TokenName) -> Result<(), ApiError
 }
 
 fn created(new: &NewToken, text: &TokenText, index: u64) -> CreatedToken {
-    let details = describe(new.name.as_str(), &new.rights, new.expiry.unix_ms);
+    let details = describe(new.name.as_str(), &new.rights, Some(new.expiry.unix_ms));
     CreatedToken { details, token: text.as_str().to_owned(), index }
 }
 
@@ -124,10 +122,10 @@ fn generate(
     let text =
         TokenText::generate(id).map_err(|why| StoreError::Internal { reason: why.to_string() })?;
     let (id, hash, expiry) = (TokenId::new(id), text.hash(), store.token_expiry(ttl_ms));
-    Ok((NewToken { id, name, hash, rights, expiry }, text))
+    Ok((NewToken { id, name: name.into(), hash, rights, expiry }, text))
 }
 
-fn describe(name: &str, rights: &Rights, expires_unix_ms: u64) -> api::Token {
+fn describe(name: &str, rights: &Rights, expires_unix_ms: Option<u64>) -> api::Token {
     let prefixes = |prefixes: &[Prefix]| Some(prefixes.iter().map(prefix_json).collect());
     api::Token {
         name: Some(name.to_owned()),
@@ -135,7 +133,7 @@ fn describe(name: &str, rights: &Rights, expires_unix_ms: u64) -> api::Token {
         write: prefixes(&rights.write),
         metrics: Some(rights.metrics),
         admin: rights.admin,
-        expires_ms: Some(expires_unix_ms),
+        expires_ms: expires_unix_ms,
         created_index: None,
     }
 }
@@ -143,7 +141,7 @@ fn describe(name: &str, rights: &Rights, expires_unix_ms: u64) -> api::Token {
 fn to_token_json(token: &Token) -> api::Token {
     api::Token {
         created_index: Some(token.created.get()),
-        ..describe(token.name.as_str(), &token.rights, token.expiry.unix_ms)
+        ..describe(token.name.as_str(), &token.rights, token.expires_unix_ms())
     }
 }
 
@@ -161,11 +159,7 @@ pub(crate) async fn current_token(access: Access) -> Json<api::Token> {
     Json(match access {
         Access::Token(_, token) => to_token_json(&token),
         Access::Admin(_) => api::Token { name: Some(TokenName::admin().to_string()), ..admin },
-        Access::Certificate(name) => {
-            let all = || vec![Prefix::default()];
-            let rights = Rights { read: all(), write: all(), metrics: true, admin: false };
-            api::Token { expires_ms: None, ..describe(name.as_str(), &rights, 0) }
-        }
+        Access::Certificate(name) => describe(name.as_str(), &Rights::of_certificate(), None),
         Access::AuthDisabled | Access::Anonymous | Access::Node(_) => admin,
     })
 }
@@ -191,7 +185,7 @@ pub(crate) async fn renew(
     let Renewal { ttl } = parse_optional_json(&request.1, r#"{"ttl":"30d"}"#)?;
     let ttl_ms = parse_ttl_ms(ttl)?;
     let plan = |store: &Store| {
-        let (id, token) = store.newest_token(&name)?;
+        let (id, token) = store.issued_token(&name)?;
         let expiry = store.token_expiry(ttl_ms.unwrap_or(token.expiry.ttl_ms));
         let details = to_token_json(&Token { expiry, ..Token::clone(&token) });
         Ok((TokenChange::Renew { id, expiry }, details))
@@ -209,9 +203,9 @@ pub(crate) async fn rotate(
     let ttl_ms = parse_ttl_ms(ttl)?;
     let grace = grace.map_or(Ok(GRACE_DEFAULT), |grace| parse_duration(&grace))?;
     let plan = |store: &Store| {
-        let (old, token) = store.newest_token(&name)?;
+        let (old, token) = store.issued_token(&name)?;
         let ttl_ms = ttl_ms.unwrap_or(token.expiry.ttl_ms);
-        let (new, text) = generate(store, token.name.clone(), token.rights.clone(), ttl_ms)?;
+        let (new, text) = generate(store, name.clone(), token.rights.clone(), ttl_ms)?;
         let old_expiry = store.token_expiry(whole_ms(grace));
         Ok((TokenChange::Rotate { old, old_expiry, new: Box::new(new.clone()) }, (new, text)))
     };
@@ -236,7 +230,7 @@ async fn change<T>(
     };
     let served = forward::serve_or_forward(app, &context.to_forward(body), propose).await?;
     served.try_map(|((index, outcome), planned)| {
-        check_outcome(outcome, name)?;
+        check_outcome(outcome, &name.clone().into())?;
         Ok((planned, index.get()))
     })
 }

@@ -138,7 +138,7 @@ impl LogFeed {
         let author = params.text("author")?.map(|text| text.parse::<Author>()).transpose();
         let author = author.map_err(|error| params::bad_parameter("author", error))?;
         let framing = Framing::from_accept(&head.headers);
-        let name = format!("log {keys:?} {author:?} {framing:?} {:?}", access.principal());
+        let name = format!("log {keys:?} {author:?} {framing:?} {}", access.cache_key());
         let searched_keys =
             keys.clone().filter(|keys| access.check_keys(Right::Read, keys).is_ok());
         let filter = Arc::new(Filter { access: access.clone(), keys, author });

@@ -35,6 +35,10 @@ pub(super) fn put_token_change(out: &mut BytesMut, change: &TokenChange) {
             put_expiry(out, *old_expiry);
             put_token(out, new);
         }
+        TokenChange::Declare { old_expiry, new } => {
+            put_expiry(out, *old_expiry);
+            put_token(out, new);
+        }
         TokenChange::Revoke { name } => put_text(out, name.as_str()),
         TokenChange::Expire { id, expires_unix_ms } => {
             out.put_u64_le(id.get());
@@ -97,6 +101,11 @@ impl Decoder<'_> {
     pub(super) fn read_token_rotation(&mut self) -> Result<TokenChange, DecodeError> {
         let (old, old_expiry) = (TokenId::new(self.u64("token id")?), self.token_expiry()?);
         Ok(TokenChange::Rotate { old, old_expiry, new: Box::new(self.read_new_token()?) })
+    }
+
+    pub(super) fn read_token_declaration(&mut self) -> Result<TokenChange, DecodeError> {
+        let old_expiry = self.token_expiry()?;
+        Ok(TokenChange::Declare { old_expiry, new: Box::new(self.read_new_token()?) })
     }
 
     pub(super) fn read_token_expiration(&mut self) -> Result<TokenChange, DecodeError> {
