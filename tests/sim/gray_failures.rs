@@ -18,17 +18,16 @@ use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::net::{EXTERNAL, LinkFault, Net};
-use crate::plan::Plan;
 use crate::run::Simulation;
 
 const VALUE_BYTES: usize = 1000;
 /// Two failed probes of the leader, or some comparisons of hashes.
 const DETECTION: Duration = Duration::from_secs(10);
-const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
+pub const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-type Checked = Result<(), String>;
+pub type Checked = Result<(), String>;
 
-fn ensure(holds: bool, violation: &str) -> Checked {
+pub fn ensure(holds: bool, violation: &str) -> Checked {
     if holds { Ok(()) } else { Err(violation.to_owned()) }
 }
 
@@ -47,10 +46,7 @@ async fn send(net: &Net, at: usize, method: &str, target: &str, body: String) ->
 impl Simulation {
     /// A new cluster without faults, its leader and its followers.
     async fn start_healthy_cluster(&self) -> (Self, usize, Vec<usize>) {
-        let mut plan = Plan::clone(&self.plan);
-        (plan.network.loss_per_mille, plan.network.slow_one_in) = (0, 0);
-        (plan.network.duplicates_per_mille, plan.state_max_bytes) = (0, 0);
-        (plan.has_secret, plan.snapshot_decode_time) = (false, Duration::ZERO);
+        let mut plan = self.plan.without_faults();
         // The seed chooses the fault, and must not choose this with it.
         plan.is_legacy_mode = plan.seed.is_multiple_of(3);
         if plan.seed % 5 == 4 {
@@ -99,7 +95,12 @@ impl Simulation {
             3 => ("liveness: loss by size", run.loss_by_size(leader, &others).await),
             _ => ("liveness: corrupt state", run.corrupt_state(leader, &others).await),
         };
-        run.kill_nodes(&[&others[..], &[leader]].concat()).await;
+        self.finish_check(name, run, result).await;
+    }
+
+    /// Stops the cluster of a check, and reports its violations.
+    pub async fn finish_check(&mut self, name: &'static str, mut run: Self, result: Checked) {
+        run.kill_nodes(&Vec::from_iter(0..run.hosts.len())).await;
         self.net.count(name);
         self.net.record_event(&format!("{name}: {:?}", run.net.digest()));
         for violation in result.err().into_iter().chain(run.violations()) {
@@ -131,7 +132,7 @@ impl Simulation {
     }
 
     /// Writes through all these nodes, until one succeeds.
-    async fn expect_write(&mut self, nodes: &[usize], bound: Duration) -> Checked {
+    pub async fn expect_write(&mut self, nodes: &[usize], bound: Duration) -> Checked {
         let target = format!("/v1/kv/alive?timeout={}ms", (bound / 4).as_millis());
         let write = |&at: &usize| {
             let (net, target) = (self.net.clone(), target.clone());

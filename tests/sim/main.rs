@@ -23,6 +23,7 @@ compile_error!("the simulator needs tokio's seeded scheduler: run it with `just 
 mod bank;
 mod client;
 mod counter;
+mod credentials;
 mod disk_faults;
 mod disk_rollback;
 mod documents;
@@ -66,7 +67,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 53] = [
+const REQUIRED_COUNTERS: [&str; 55] = [
     "discards",
     "writes_undone",
     "value_cache_misses",
@@ -105,6 +106,8 @@ const REQUIRED_COUNTERS: [&str; 53] = [
     "logs_replayed",
     "past_reads",
     "restores",
+    "restore_from",
+    "declared tokens",
     "secrets_changed",
     "tokens_revoked",
     "tokens_rotated",

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bitacora_config::{Bootstrap, Config, JoinAs, NodeConfig, Peer};
+use bitacora_config::{Bootstrap, Config, JoinAs, Location, NodeConfig, Peer};
 use bitacora_types::{NodeName, NodeUrl};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -38,6 +38,9 @@ pub struct Plan {
     pub has_secret: bool,
     /// Whether nodes write a journal, and the first node is the preferred leader.
     pub is_legacy_mode: bool,
+    pub has_credentials_file: bool,
+    /// A real file, outside the simulated disks.
+    pub restore_from: Option<Location>,
     pub clients: usize,
     pub keys: u64,
     /// Mean pause of a client between two requests.
@@ -242,7 +245,19 @@ impl Plan {
             },
             has_secret: seed % 3 == 1,
             is_legacy_mode: seed % 5 == 2,
+            has_credentials_file: false,
+            restore_from: None,
         }
+    }
+
+    /// This plan for a check on a cluster of its own, without background faults.
+    pub fn without_faults(&self) -> Self {
+        let mut plan = self.clone();
+        (plan.network.loss_per_mille, plan.network.slow_one_in) = (0, 0);
+        (plan.network.duplicates_per_mille, plan.state_max_bytes) = (0, 0);
+        (plan.has_secret, plan.is_legacy_mode) = (false, false);
+        plan.snapshot_decode_time = Duration::ZERO;
+        plan
     }
 
     /// Maximum number of nodes.
@@ -302,6 +317,9 @@ impl Plan {
         }
         config.limits.drain_timeout = ms(500);
         config.security.secret_file = self.has_secret.then(|| secret_rotation::FILE.into());
+        config.security.credentials_file =
+            self.has_credentials_file.then(|| crate::credentials::FILE.into());
+        config.backups.restore_from.clone_from(&self.restore_from);
         config.journal = self.is_legacy_mode.then(|| crate::legacy_mode::JOURNAL_PATH.into());
         config.is_preferred_leader = self.is_legacy_mode && at == 0;
         config

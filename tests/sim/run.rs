@@ -176,10 +176,13 @@ pub async fn run(plan: Plan) -> Report {
     }
     client_scope.kill();
     if let Some(backup) = backup {
-        run.check_restores(&backup).await;
+        Box::pin(run.check_restores(&backup)).await;
     }
     Box::pin(run.check_gray_failure()).await;
     Box::pin(run.check_overlapping_reads()).await;
+    if plan.has_secret {
+        Box::pin(run.check_declared_tokens()).await;
+    }
     let mut counts = net.counts();
     counts.extend(from_metrics(&run.metrics));
     counts.insert("leaders", run.checks.leaders());
@@ -254,7 +257,9 @@ impl Simulation {
         // If all initial members have lost their disks and no other node responds, they bootstrap a
         // second cluster (docs/adr/0014). So the operator starts them in join mode.
         let initial_members = &self.hosts[..self.plan.initial_members];
-        let joins = self.checks.rounds() > 0 && !initial_members.iter().any(Host::has_identity);
+        let joins = self.checks.rounds() > 0
+            && self.plan.restore_from.is_none()
+            && !initial_members.iter().any(Host::has_identity);
         self.check_durable_tables(at);
         self.hosts[at].start(joins);
         if let Some(process) = &self.hosts[at].process {
@@ -447,7 +452,7 @@ impl Simulation {
         Fault::Heal
     }
 
-    fn random_tear(&mut self) -> TearPolicy {
+    pub fn random_tear(&mut self) -> TearPolicy {
         let all = [
             TearPolicy::Nothing,
             TearPolicy::Prefix,
