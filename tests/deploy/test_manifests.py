@@ -17,6 +17,7 @@ import pathlib
 import re
 import runpy
 import subprocess
+import tomllib
 
 import jsonschema
 import kubernetes_validate
@@ -262,6 +263,8 @@ def check_volumes(documents):
     if env.get("BITACORA_INSECURE") == "all":
         assert mounts == {"data": env["BITACORA_DATA_DIR"]}, f"mounted is {mounts}"
         return
+    if file := env.get("BITACORA_CREDENTIALS_FILE"):
+        assert file == f"{mounts.pop('credentials')}/credentials.toml"
     secret = pathlib.PurePath(env["BITACORA_CLUSTER_SECRET_FILE"])
     assert mounts == {"data": env["BITACORA_DATA_DIR"], "secret": str(secret.parent)}, (
         f"mounted is {mounts}, which is not where the node has its data and its secret"
@@ -295,6 +298,22 @@ def check_authentication(overlay, documents):
     assert not any(one["kind"] == "Secret" for one in documents), "a secret is in the repository"
 
 
+def declared_credentials(documents):
+    """The credentials file, with the Secret and the key of each token in place of its file."""
+    volumes = kustomized.find(documents, "StatefulSet")["spec"]["template"]["spec"]["volumes"]
+    first, *secrets = next(one["projected"]["sources"] for one in volumes if "projected" in one)
+    config_map = kustomized.find(documents, "ConfigMap", first["configMap"]["name"])
+    declared = tomllib.loads(config_map["data"]["credentials.toml"])
+    files = {
+        item["path"]: {"name": one["secret"]["name"], "key": item["key"]}
+        for one in secrets
+        for item in one["secret"]["items"]
+    }
+    for token in declared["tokens"].values():
+        token |= files[token.pop("token_file")]
+    return declared
+
+
 def check_monitoring(documents):
     """Checks rules and dashboards against the repository, and the labels of the PodMonitor."""
     rules = kustomized.find(documents, "PrometheusRule")["spec"]["groups"]
@@ -316,6 +335,8 @@ def check_monitoring(documents):
         path.name: path.read_text() for path in observability.DASHBOARDS.glob("*.json")
     }, "the ConfigMaps' dashboards are not grafana/dashboards"
     (endpoint,) = kustomized.find(documents, "PodMonitor")["spec"]["podMetricsEndpoints"]
+    token = endpoint["authorization"]["credentials"]
+    assert declared_credentials(documents)["tokens"]["prometheus"] == token | {"metrics": True}
     relabelings = {one["targetLabel"]: one for one in endpoint["relabelings"]}
     assert relabelings.get("job", {}).get("replacement") == "bitacora", (
         "the monitor does not set job=bitacora"
@@ -373,7 +394,9 @@ def test_chart_with_all_values_under_another_name_is_consistent(schemas, tmp_pat
         "podLabels": {"tier": "data"},
         "affinity": {"nodeAffinity": {}},
         "service": {"type": "NodePort", "annotations": {"a": "b"}},
-        "serviceAccount": {"annotations": {"a": "b"}},
+        "serviceAccount": {"name": "store", "annotations": {"a": "b"}},
+        "tokens": {"web.1": {"existingSecret": "web", "read": [""]}},
+        "certificates": {"db.example.com": {"write": ['a"b']}, "blocked": {}},
         "extraEnv": [{"name": "BITACORA_HISTORY_MAX_AGE", "value": "7d"}],
         "backup": {"url": "s3://backups/orders", "existingSecret": "s3"},
     }
@@ -389,6 +412,9 @@ def test_chart_with_all_values_under_another_name_is_consistent(schemas, tmp_pat
     env = kustomized.environment(documents, "orders-bitacora-0")
     assert env["BITACORA_MEMORY_MAX_BYTES"] == str(1 << 30)
     assert env["BITACORA_RESTORE_FROM"] == env["BITACORA_BACKUP_DIR"] == "s3://backups/orders"
+    declared = declared_credentials(documents)
+    assert declared["tokens"]["web.1"] == {"name": "web", "key": "token", "read": [""]}
+    assert declared["certificates"] == values["certificates"]
 
 
 @pytest.fixture(scope="module")
@@ -432,6 +458,8 @@ def test_chart_takes_the_options_of_a_node_and_refuses_mistakes(render_subchart)
     for word, values in {
         "LEVL": {"options": {"BITACORA_LOG_LEVL": "info"}},
         "replicaCount": {"replicaCount": 2},
+        "raed": {"certificates": {"app": {"raed": ["app/"]}}},
+        "need existingSecret": {"existingSecret": "", "certificates": {"app": {}}},
         "backup/url": {"backup": {"url": "s3:/backups/app"}},
     }.items():
         assert word in render_subchart("app", **values).stderr

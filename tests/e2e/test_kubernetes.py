@@ -392,6 +392,17 @@ def test_change_the_secret(installed):
     assert "can tolerate" in findings and "secret" not in findings
 
 
+def test_correct_a_cluster_without_a_majority(installed):
+    correct = installed.values
+    with installed.under_writes(fault_tolerance=True):
+        installed.values = correct | {"options": {"BITACORA_MEMORY_MAX_BYTES": "1MiB"}}
+        installed.sh(guide("k delete pods -l"))
+        installed.wait("test $(k get pods -l $NODES | grep -cE 'Error|CrashLoop') = 3")
+        installed.values = correct
+        installed.sh(guide("k delete pods -l"))
+        installed.wait_for_voters(3)
+
+
 def test_backup_and_restore(installed):
     writes = installed.writes()
     installed.sh(guide("b backup"))
@@ -414,22 +425,33 @@ def test_a_deleted_namespace_returns_from_its_backup_in_s3(local):
     (local.directory / "s3.env").write_text("\n".join(variables))
     app = Installation(local, "from-s3")
     app.values["backup"] = {"url": "s3://backups/prod", "interval": "2s", "existingSecret": "s3"}
-    install = f'kubectl create namespace "$NS"\nstore_secret\n{guide("s3.env")}apply'
+    app.values["tokens"] = {"app": {"existingSecret": "app-token", "read": ["app/"]}}
+    generate, store_token = guide("app-token").split("\n", 1)
+    install = f'kubectl create namespace "$NS"\nstore_secret\n{guide("s3.env")}{store_token}apply'
 
     def cluster_id():
         return json.loads(app.sh("b status -o json"))["cluster_id"]
 
-    app.sh(f"rm -f cluster.secret; bitacora secret new --file cluster.secret\n{install}")
+    app.sh(
+        f"rm -f cluster.secret; bitacora secret new --file cluster.secret\n{generate}\n{install}"
+    )
     app.wait_for_voters(3)
-    token = app.sh("b token create app --read app/").strip()
+    app.wait("b token list | grep -c ^app")
+    unchanged = (
+        "k get statefulset bitacora -o jsonpath={.metadata.generation}; b token list -o json"
+    )
+    assert app.sh(unchanged) == app.sh(f"apply >/dev/null; {unchanged}")
     app.sh("b put app/colour blue")
     app.wait("b backup verify s3://backups/prod | grep -c ' 1 keys'")
     app.sh('kubectl delete namespace "$NS"')
     app.sh(install)
     app.wait_for_voters(3)
     address = app.sh("k get pod bitacora-2 -o jsonpath={.status.podIP}")
-    read = f"on control curl -sSfk --oauth2-bearer {token} https://{address}:5000/v1/kv/app/colour"
+    read = "on control curl -sSfk --oauth2-bearer $(cat app.token)"
+    read += f" https://{address}:5000/v1/kv/app/colour"
     assert app.sh(read) == "blue"
+    app.sh(guide("app-token") + 'k annotate pods -l "$NODES" token=rotated')
+    app.wait(read)
     app.sh(guide("helm test"))
 
     def block_peers(action):

@@ -23,6 +23,15 @@ scaleCheck:
 # release contains it. Empty, for tests: the nodes need the option BITACORA_INSECURE=all.
 existingSecret: bitacora
 
+# Declared tokens (docs/guides/security.md). Each Secret has the output of `bitacora token generate` in
+# the key `token`. The name admin is reserved. Removing an entry does not revoke its token.
+#   app: {existingSecret: app-token, read: [app/], write: [app/]}
+tokens: {}
+# The rights of client certificates, by common name; they need the option BITACORA_CLIENT_CA. Other
+# names have the rights of "*", and without it may read and write all keys.
+#   patroni: {read: [/service/], write: [/service/]}
+certificates: {}
+
 # Environment variables of all nodes (docs/reference/configuration.md). A change replaces the pods one by one.
 options:
   BITACORA_LOG_FORMAT: json
@@ -111,6 +120,10 @@ service:
   annotations: {}
 
 serviceAccount:
+  # Without it, an account with this name must exist.
+  create: true
+  # Empty: the name of the StatefulSet.
+  name: ""
   annotations: {}
 
 # For the files of BITACORA_TLS_CERT, BITACORA_TLS_KEY and BITACORA_CLIENT_CA.
@@ -132,7 +145,7 @@ monitoring:
   # Your Prometheus selects its monitors and rules by these labels.
   labels:
     release: kube-prometheus-stack
-  # A Secret with the key token, which may read metrics.
+  # A Secret as for `tokens`. The chart declares it as the token prometheus, which may read metrics.
   existingSecret: bitacora-metrics
   # The PodMonitor's `tlsConfig`, if you set BITACORA_TLS_CERT. Empty: it trusts the cluster's CA.
   tlsConfig: {}

@@ -96,3 +96,15 @@ volumes:
     secret: {secretName: {{ . | quote }}, defaultMode: 0440}
     {{- end }}
 {{- end }}
+
+{{/* The declared tokens, with that of Prometheus, as JSON. */}}
+{{- define "bitacora.tokens" -}}
+{{- $tokens := deepCopy .Values.tokens -}}
+{{- if and .Values.monitoring.enabled .Values.existingSecret -}}
+{{- if hasKey $tokens "prometheus" -}}
+{{- fail "remove tokens.prometheus: monitoring.existingSecret declares this token" -}}
+{{- end -}}
+{{- $_ := set $tokens "prometheus" (dict "existingSecret" .Values.monitoring.existingSecret "metrics" true) -}}
+{{- end -}}
+{{- toJson $tokens -}}
+{{- end }}

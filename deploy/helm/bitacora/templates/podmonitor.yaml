@@ -31,7 +31,7 @@ spec:
             name: {{ .Values.existingSecret }}
             key: ca.pem
         {{- end }}
-      # Created manually, after the cluster has started: docs/guides/kubernetes.md.
+      # The nodes declare this token.
       authorization:
         credentials:
           name: {{ .Values.monitoring.existingSecret }}

@@ -1,6 +1,8 @@
 {{- $name := include "bitacora.name" . -}}
 {{- $scheme := empty .Values.existingSecret | ternary "HTTP" "HTTPS" -}}
 {{- $initialMembers := int (min 3 .Values.replicaCount) -}}
+{{- $tokens := include "bitacora.tokens" . | fromJson -}}
+{{- $hasCredentials := or $tokens .Values.certificates -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -46,7 +48,7 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
-      serviceAccountName: {{ $name }}
+      serviceAccountName: {{ .Values.serviceAccount.name | default $name }}
       {{- range $field := list "affinity" "imagePullSecrets" "nodeSelector" "priorityClassName" "tolerations" }}
       {{- with get $.Values $field }}
       {{- dict $field . | toYaml | nindent 6 }}
@@ -95,6 +97,10 @@ spec:
             {{- if .Values.existingSecret }}
             - name: BITACORA_CLUSTER_SECRET_FILE
               value: /etc/bitacora/cluster.secret
+            {{- end }}
+            {{- if $hasCredentials }}
+            - name: BITACORA_CREDENTIALS_FILE
+              value: /etc/bitacora-credentials/credentials.toml
             {{- end }}
             - name: BITACORA_ADVERTISE
               value: http://$(POD_NAME).{{ $name }}-peers.$(POD_NAMESPACE).svc:5000
@@ -191,6 +197,11 @@ spec:
               mountPath: /etc/bitacora
               readOnly: true
             {{- end }}
+            {{- if $hasCredentials }}
+            - name: credentials
+              mountPath: /etc/bitacora-credentials
+              readOnly: true
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -205,6 +216,21 @@ spec:
             secretName: {{ .Values.existingSecret }}
             # Only for the group that fsGroup names.
             defaultMode: 0440
+        {{- end }}
+        {{- if $hasCredentials }}
+        # A missing Secret of one client does not stop the nodes. `bitacora doctor` reports it.
+        - name: credentials
+          projected:
+            defaultMode: 0440
+            sources:
+              - configMap:
+                  name: {{ $name }}-credentials
+              {{- range $token, $declaration := $tokens }}
+              - secret:
+                  name: {{ $declaration.existingSecret | quote }}
+                  optional: true
+                  items: [{key: token, path: tokens/{{ $token }}}]
+              {{- end }}
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}

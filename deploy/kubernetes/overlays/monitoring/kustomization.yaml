@@ -5,11 +5,15 @@ kind: Kustomization
 namespace: bitacora
 resources:
   - ../../base
+  - credentials.yaml
   - podmonitor.yaml
   - prometheusrule.yaml
   - networkpolicy-monitoring.yaml
   # The Grafana dashboards.
   - ../../../../grafana
+patches:
+  - path: statefulset.yaml
+    target: {kind: StatefulSet}
 configMapGenerator:
   - name: bitacora
     behavior: merge

@@ -28,7 +28,7 @@ spec:
           secret:
             name: bitacora
             key: ca.pem
-      # Created manually, after the cluster has started: docs/guides/kubernetes.md.
+      # The nodes declare this token.
       authorization:
         credentials:
           name: bitacora-metrics

@@ -108,6 +108,8 @@ spec:
               value: 0.0.0.0:5000
             - name: BITACORA_CLUSTER_SECRET_FILE
               value: /etc/bitacora/cluster.secret
+            - name: BITACORA_CREDENTIALS_FILE
+              value: /etc/bitacora-credentials/credentials.toml
             - name: BITACORA_ADVERTISE
               value: http://$(POD_NAME).bitacora-peers.$(POD_NAMESPACE).svc:5000
             # The initial members of the cluster, used only while their volumes are empty. The list
@@ -200,6 +202,9 @@ spec:
             - name: secret
               mountPath: /etc/bitacora
               readOnly: true
+            - name: credentials
+              mountPath: /etc/bitacora-credentials
+              readOnly: true
       volumes:
         # Created manually (docs/guides/kubernetes.md), so that no repository contains it. If it changes,
         # the nodes need no restart.
@@ -208,6 +213,17 @@ spec:
             secretName: bitacora
             # Only for the group that fsGroup names.
             defaultMode: 0440
+        # A missing Secret of one client does not stop the nodes. `bitacora doctor` reports it.
+        - name: credentials
+          projected:
+            defaultMode: 0440
+            sources:
+              - configMap:
+                  name: bitacora-credentials
+              - secret:
+                  name: "bitacora-metrics"
+                  optional: true
+                  items: [{key: token, path: tokens/prometheus}]
   volumeClaimTemplates:
     - metadata:
         name: data
