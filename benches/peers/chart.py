@@ -18,13 +18,13 @@ ROWS = [
     ("gets_per_s", 256, "gets/s, 256 clients"),
     ("follower_gets_per_s", 64, "gets/s at a follower"),
     ("follower_large_gets_per_s", 64, "gets/s at a follower, 16 KiB"),
-    ("large_puts_per_s", 64, "1.5 GiB: puts/s, 16 KiB"),
-    ("large_put_p99_ms", 64, "1.5 GiB: p99 of these puts"),
-    ("large_restart_s", None, "1.5 GiB: time to restart"),
-    ("large_join_s", None, "1.5 GiB: time to add a node"),
-    ("large_memory_mib", None, "1.5 GiB: memory of a node"),
+    ("put_p99_ms", 64, "p99 of a put, 64 clients"),
+    ("put_written_bytes", 64, "bytes written for a put"),
+    ("watch_p50_ms", 1000, "a put to 1,000 watchers"),
+    ("keys_memory_mib", None, "memory of a node"),
+    ("restart_s", None, "time to restart"),
 ]
-WIDTH, TOP, ROW_HEIGHT, AXIS_X, PIXELS_PER_DOUBLING = 720, 50, 26, 400, 160
+WIDTH, TOP, ROW_HEIGHT, AXIS_X, PIXELS_PER_DOUBLING = 720, 50, 26, 400, 120
 
 
 def text(x, y, anchor, content):
