@@ -8,6 +8,7 @@ mod observer;
 pub mod quarantine;
 mod restore;
 mod sampler;
+mod shared_directory;
 mod shutdown;
 mod systemd;
 mod tls_keys;
@@ -22,7 +23,7 @@ use bitacora_config::{Bootstrap, Config};
 use bitacora_consensus::identity::Identity;
 use bitacora_consensus::members::addresses::{AdvertisedAddresses, RejoinPlan, RemovalReason};
 use bitacora_consensus::members::bootstrap::new_cluster::{
-    BootstrapError, BootstrapHandler, Bootstrapper, Restore,
+    BootstrapError, BootstrapHandler, Bootstrapper,
 };
 use bitacora_consensus::raft::Raft;
 use bitacora_consensus::spans::ReplicationSpans;
@@ -318,7 +319,7 @@ impl Node {
         let supervised_store = self.notify_systemd(&bootstrapper, has_identity);
         let identity = match known {
             Some(known) => known,
-            None => bootstrapper.acquire_identity(self.restore()).await?,
+            None => self.acquire_identity(&bootstrapper).await?,
         };
         quarantine::remove_marker(disk, &self.config.node.data_dir)
             .map_err(BootstrapError::from)?;
@@ -358,10 +359,6 @@ impl Node {
             reason = consensus.raft.wait_for_failure() => return Err(NodeError::Consensus(reason)),
         }
         Ok(Some(RunningNode { consensus, store: store.clone(), log: driver }))
-    }
-
-    fn restore(&self) -> Option<&dyn Restore> {
-        self.config.backups.restore_from.is_some().then_some(self)
     }
 
     /// Reports the state of this node from now on. Returns the cell for its store.

@@ -42,7 +42,6 @@ impl Node {
             let unused =
                 identity::ensure_no_orphaned_files(&*self.os.disk, dir, &dir.join(LOG_DIR));
             unused.map_err(BootstrapError::from)?;
-            super::restore::announce(&*self.os.disk, &self.config);
             return Ok(None);
         };
         if known.name != self.config.node.name {

@@ -8,37 +8,62 @@ use std::error::Error as StdError;
 use std::io::{self, BufRead};
 use std::path::Path;
 
-use bitacora_backups::{Archive, Error, Folder, HashCheck, PROBE_PREFIX, Source};
-use bitacora_config::{Config, Location};
+use bitacora_backups::{Archive, Error, Folder, HashCheck, Source};
+use bitacora_config::Config;
 use bitacora_consensus::archive::backup::{self, BackupError, VerifiedBackup};
 use bitacora_consensus::archive::restore::{self, RestoreTarget};
 use bitacora_consensus::identity::{self, Identity, IdentityError, InitialMember};
-use bitacora_consensus::members::bootstrap::new_cluster::Restore;
+use bitacora_consensus::members::bootstrap::new_cluster::{BootstrapError, Bootstrapper, Restore};
 use bitacora_os::Os;
 use bitacora_os::disk::{self, Disk};
 use bitacora_peer::BoxFuture;
 use bitacora_state::ValueSink;
 use bitacora_storage::STATE_DIR;
 use bitacora_tasks::StopToken;
-use bitacora_types::NodeName;
 
+use super::shared_directory::SharedDirectory;
 use super::{LOG_DIR, Node};
 
 const MARKER_FILE: &str = "restoring";
+
+impl Node {
+    /// Bootstraps, restores or joins a cluster.
+    pub(super) async fn acquire_identity(
+        &self,
+        bootstrapper: &Bootstrapper,
+    ) -> Result<Identity, BootstrapError> {
+        let restore = self.config.backups.restore_from.is_some().then_some::<&dyn Restore>(self);
+        let acquired = bootstrapper.acquire_identity(restore);
+        let Some(shared) = SharedDirectory::of(self) else { return acquired.await };
+        // Only the announcement is cancelled, which keeps no state.
+        tokio::select! {
+            identity = acquired => identity,
+            never = shared.announce(&self.config.node.name) => match never {},
+        }
+    }
+}
 
 impl Restore for Node {
     fn write_files(
         &self,
         members: &[InitialMember],
     ) -> BoxFuture<Result<Option<Identity>, String>> {
-        let members: Vec<_> = members.iter().map(|member| member.name.clone()).collect();
-        let (config, os, stop) = (self.config.clone(), self.os.clone(), self.tasks.stop_token());
-        let done = self.tasks.spawn_blocking("restore", move || {
-            check_shared(&*os.disk, &config, &members).map_err(|error| describe(&error))?;
-            let source = find_source(&config, &stop).map_err(|error| describe(&error))?;
-            source.map(|it| write_files(it, &config, &os).map_err(|it| describe(&it))).transpose()
-        });
-        Box::pin(async { done.await.map_err(|failure| describe(&failure))? })
+        let others = members.iter().map(|it| &it.name).filter(|it| **it != self.config.node.name);
+        let (shared, others) = (SharedDirectory::of(self), others.cloned().collect());
+        let (config, os, tasks) = (self.config.clone(), self.os.clone(), self.tasks.clone());
+        Box::pin(async move {
+            if let Some(shared) = shared {
+                shared.check(others).await.map_err(|error| describe(&error))?;
+            }
+            let stop = tasks.stop_token();
+            let done = tasks.spawn_blocking("restore", move || {
+                let source = find_source(&config, &stop).map_err(|error| describe(&error))?;
+                source
+                    .map(|it| write_files(it, &config, &os).map_err(|it| describe(&it)))
+                    .transpose()
+            });
+            done.await.map_err(|failure| describe(&failure))?
+        })
     }
 
     fn finish(&self) -> Result<(), IdentityError> {
@@ -73,41 +98,6 @@ pub(super) fn finish(disk: &dyn Disk, data_dir: &Path) -> Result<(), IdentityErr
     disk.sync_dir(data_dir)?;
     disk.remove(&data_dir.join(MARKER_FILE))?;
     Ok(disk.sync_dir(data_dir)?)
-}
-
-/// `restore_from`, if it is the directory to which this cluster writes its backups.
-fn own_directory(config: &Config) -> Option<&Path> {
-    match config.backups.restore_from.as_ref()? {
-        from @ Location::Local(dir) if config.backups.dir.as_ref() == Some(from) => Some(dir),
-        _ => None,
-    }
-}
-
-fn member_file(node: &NodeName) -> String {
-    format!("{PROBE_PREFIX}{node}+member")
-}
-
-/// Shows the restoring node that this empty node has the same directory.
-pub(super) fn announce(disk: &dyn Disk, config: &Config) {
-    let Some(dir) = own_directory(config) else { return };
-    if let Err(error) = disk::replace_file(disk, dir, &member_file(&config.node.name), b"") {
-        tracing::error!(event = "restore_failed", %error, "cannot write to {}", dir.display());
-    }
-}
-
-/// Only a leader writes backups. So if each host has its own directory, that of the first node may
-/// be empty or old.
-fn check_shared(disk: &dyn Disk, config: &Config, members: &[NodeName]) -> Result<(), String> {
-    let Some(dir) = own_directory(config) else { return Ok(()) };
-    let mut others = members.iter().filter(|name| **name != config.node.name);
-    match others.find(|name| disk.metadata(&dir.join(member_file(name))).is_err()) {
-        None => Ok(()),
-        Some(other) => Err(format!(
-            "{other} does not share the directory {}, and may have newer backups. Restart the \
-             nodes with a shared directory or a URL, or name the backup in restore_from",
-            dir.display()
-        )),
-    }
 }
 
 /// `None` if the cluster may start empty. Only its own folder is empty before its first start. Any

@@ -122,7 +122,11 @@ fn no_empty_cluster_starts_beside_a_backup_that_a_listing_does_not_show() {
     for (setup, second_dir, reason) in [
         ("ln -s /unmounted/backup saved/newest", "saved", "this link has no target"),
         ("touch 'saved/backup#1'", "saved", "has no good backup"),
-        ("mkdir own", "own", "node2 does not share the directory"),
+        (
+            "mkdir own && touch saved/.probe-node2+member",
+            "own",
+            "node2 does not share the directory",
+        ),
     ] {
         let mut cluster = Cluster::unstarted(2, &[]);
         cluster.nodes[0].shell(&format!("mkdir saved && {setup}"), 0);
@@ -142,7 +146,7 @@ fn an_empty_directory_that_all_nodes_share_permits_an_empty_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().to_str().unwrap();
     let cluster = Cluster::start(2, &["--backup-dir", dir, "--restore-from", dir]);
-    assert!(!cluster.nodes[0].log_text().contains("restore_failed"));
+    assert!(cluster.nodes[0].log_text().contains("nothing_to_restore"));
 }
 
 /// Returns the keys after these writes, up to an index.
