@@ -32,8 +32,12 @@ enum TokenCommand {
     ///
     /// It becomes valid when the nodes declare it with --credentials-file.
     ///
-    /// Example: bitacora token generate >web.token
-    Generate,
+    /// Example: bitacora token generate > web.token
+    Generate {
+        /// Output format
+        #[arg(short, long, value_enum, default_value = "table")]
+        output: OutputFormat,
+    },
     /// List tokens and their rights
     ///
     /// Example: bitacora token list
@@ -114,11 +118,7 @@ struct RightsArgs {
 pub async fn token(args: TokenArgs) -> Result<Exit, CliError> {
     match args.command {
         TokenCommand::Create(args) => create(args).await?,
-        TokenCommand::Generate => {
-            let token =
-                TokenText::generate(TokenId::declared(Os::system().random.next_u64()).get());
-            output::print_line(token.map_err(|error| CliError::Other(error.to_string()))?.as_str());
-        }
+        TokenCommand::Generate { output } => generate(output)?,
         TokenCommand::List(client) => {
             let request = Request::new(Method::GET, PATH).timeout(client.timeout);
             client.send_and_print(&request, |list: &Tokens| table(&list.tokens)).await?;
@@ -147,6 +147,15 @@ pub async fn token(args: TokenArgs) -> Result<Exit, CliError> {
         }
     }
     Ok(Exit::Ok)
+}
+
+fn generate(format: OutputFormat) -> Result<(), CliError> {
+    let id = TokenId::declared(Os::system().random.next_u64());
+    let token =
+        TokenText::generate(id.get()).map_err(|error| CliError::Other(error.to_string()))?;
+    let json = json!({"token": token.as_str()}).to_string();
+    output::print_line(if format == OutputFormat::Json { &json } else { token.as_str() });
+    Ok(())
 }
 
 /// The request for a description of the client's token.
