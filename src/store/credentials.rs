@@ -35,8 +35,8 @@ const FILE_MAX_BYTES: usize = 1 << 20;
 /// What a node knows about a token, or about the rights of a certificate.
 pub enum TokenLookup {
     Found(Arc<Token>),
-    /// This node declares it, but the declaration is not applied.
-    Pending,
+    /// This node declares it with these rights, but the declaration is not applied.
+    Pending(Rights),
     Absent,
 }
 
@@ -81,16 +81,22 @@ impl Credentials {
     }
 
     /// The declarations that would change the state. A name whose token file is unusable keeps its
-    /// token, which can only lose rights.
+    /// declared token, which can only lose rights.
     fn pending(&self, state: &StateView) -> Vec<NewToken> {
+        use DeclarationStatus::{Applied, Pending};
+        let is_refused =
+            |it: &&NewToken| !matches!(state.declaration_status(it), Applied | Pending);
+        let refused = self.tokens.values().filter(is_refused).map(|it| (&it.name, &it.rights));
+        let unusable = self.unusable.iter().map(|(name, (rights, _))| (name, rights));
+        let limits: BTreeMap<_, _> = refused.chain(unusable).collect();
         let reduced = state.tokens().filter_map(|(id, token)| {
-            let (limit, _) = self.unusable.get(&token.name)?;
+            let limit = limits.get(&token.name)?;
             let (name, rights) = (token.name.clone(), token.rights.limited_to(limit));
             let reduced = NewToken { id, name, hash: token.hash, rights, expiry: token.expiry };
             token.expires_unix_ms().is_none().then_some(reduced)
         });
         let all = self.tokens.values().cloned().chain(reduced);
-        all.filter(|it| state.declaration_status(it) == DeclarationStatus::Pending).collect()
+        all.filter(|it| state.declaration_status(it) == Pending).collect()
     }
 
     fn file_errors(&self) -> impl Iterator<Item = String> {
@@ -159,11 +165,9 @@ impl Store {
     pub fn find_token(&self, id: TokenId) -> TokenLookup {
         self.with_state(|state| match state.token(id) {
             Some(token) => TokenLookup::Found(token.clone()),
-            None => match self.credentials().tokens.get(&id).map(|it| state.declaration_status(it))
-            {
-                Some(DeclarationStatus::Pending) => TokenLookup::Pending,
-                _ => TokenLookup::Absent,
-            },
+            None => (self.credentials().tokens.get(&id))
+                .filter(|it| state.declaration_status(it) == DeclarationStatus::Pending)
+                .map_or(TokenLookup::Absent, |it| TokenLookup::Pending(it.rights.clone())),
         })
     }
 
@@ -173,8 +177,8 @@ impl Store {
         self.with_state(|state| {
             let ids = certificate_token_ids(name).into_iter();
             let mut missing = ids.take_while(|id| state.token(*id).is_none());
-            if missing.any(|id| credentials.tokens.contains_key(&id)) {
-                return TokenLookup::Pending;
+            if let Some(declared) = missing.find_map(|id| credentials.tokens.get(&id)) {
+                return TokenLookup::Pending(declared.rights.clone());
             }
             state.certificate_token(name).map_or(TokenLookup::Absent, TokenLookup::Found)
         })

@@ -68,11 +68,16 @@ fn a_declared_token_is_rotated_by_its_file_and_no_restart_revives_it() {
     cluster.wait_until_ready();
     let node = &cluster.nodes[cluster.leader()];
     wait_for_finding(node, "web: its token was revoked");
-    wait_until_valid(node, &generate(&cluster));
+    let third = generate(&cluster);
+    wait_until_valid(node, &third);
     assert_eq!([&first, &second].map(|token| write_status(node, token)), [401; 2]);
     let records = node.read_retained_log();
     let declared = records.iter().filter(|it| it["action"] == "declare");
     assert_eq!(declared.count(), 3, "{records:?}");
+
+    write_file(&cluster, "web.token", &first);
+    write_file(&cluster, "credentials.toml", &WEB.replace("write", "read"));
+    eventually("fewer rights", WAIT_TIMEOUT, || (write_status(node, &third) == 403).then_some(()));
     assert!(!node.log_text().contains("bita_"));
 }
 

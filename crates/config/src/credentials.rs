@@ -43,6 +43,13 @@ pub fn parse(text: &str) -> Result<Vec<Declaration>, String> {
         let advice = if is_dotted { "; a name with dots needs quotes" } else { "" };
         format!("line {}: {}{advice}", crate::load::line_number(text, offset), error.message())
     })?;
+    if !certificates.contains_key("*")
+        && let Some(name) = certificates.keys().find(|name| name.contains('*'))
+    {
+        return Err(format!(
+            "{name:?} is not a pattern; add [certificates.\"*\"] for all other names"
+        ));
+    }
     let certificates = certificates.into_iter().map(|(name, table)| {
         certificate(&name, table).map_err(|why| format!("[certificates.{name:?}]: {why}"))
     });
@@ -109,6 +116,7 @@ mod tests {
             ("[certificates.a]\nadmin = true", "can only have"),
             ("[certificates.'cert:a']", "only the common name"),
             ("[tokens.a]\nadmin = true", "[tokens.\"a\"]: expected token_file"),
+            ("[certificates.'*.com']", "not a pattern"),
             ("[tokens.admin]\ntoken_file = 'a'", "reserved"),
             ("[tokens.'cert:a']\ntoken_file = 'a'", "[tokens.\"cert:a\"]"),
         ] {

@@ -51,8 +51,8 @@ pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
     let parsed = parse(certificate)?;
     let name = parsed.subject().iter_common_name().last()?;
     let char_bytes = match name.attr_value().tag() {
-        // Latin-1, as OpenSSL writes it.
-        Tag::T61String => 1,
+        // Latin-1, as OpenSSL writes it. Other tools put UTF-8 there.
+        Tag::T61String if str::from_utf8(name.as_slice()).is_err() => 1,
         Tag::BmpString => 2,
         Tag::UniversalString => 4,
         _ => return Some(name.as_slice().to_vec()),

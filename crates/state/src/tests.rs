@@ -891,7 +891,7 @@ fn a_replaced_token_only_loses_rights_and_can_be_declared_again_before_it_expire
     for (new, kept) in [
         (Rights::ADMIN, read(&["a/", "b/"])),
         (read(&["a/1"]), read(&["a/1"])),
-        (read(&["b", "c"]), read(&["b/"])),
+        (read(&["a/1", "b", "c"]), read(&["a/1", "b/"])),
     ] {
         let entries = [declare(&first), declare(&declared(2, "ci", new)), declare(&first)];
         for (count, expected) in [(2, (kept, EXPIRY)), (3, (first.rights.clone(), first.expiry))] {

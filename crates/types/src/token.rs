@@ -183,10 +183,20 @@ impl Rights {
         self == other || other.retained_by(self) == *other
     }
 
-    /// Rights that both `self` and `limit` cover, with no more prefixes than one of them has.
+    /// The rights that both have; fewer if these would need more than [`PREFIXES_MAX`] prefixes.
     #[must_use]
     pub fn limited_to(&self, limit: &Self) -> Self {
-        if self.covers(limit) { limit.clone() } else { self.retained_by(limit) }
+        let (kept, mut both) = (self.retained_by(limit), limit.retained_by(self));
+        if kept.covers(&both) {
+            return kept;
+        }
+        both.metrics |= kept.metrics;
+        for (all, more) in [(&mut both.read, &kept.read), (&mut both.write, &kept.write)] {
+            all.extend_from_slice(more);
+            all.sort();
+            all.dedup();
+        }
+        both.validated().unwrap_or(kept)
     }
 
     fn retained_by(&self, limit: &Self) -> Self {

@@ -4,6 +4,9 @@
 {{- end -}}
 {{- if or $tokens .Values.certificates -}}
 {{- $_ := required "tokens and certificates need existingSecret" .Values.existingSecret -}}
+{{- if and (keys .Values.certificates | join "" | contains "*") (not (hasKey .Values.certificates "*")) -}}
+{{- fail "the name of a certificate is not a pattern; add \"*\" for all other names" -}}
+{{- end -}}
 # The nodes reload it, so a change of rights replaces no pod.
 apiVersion: v1
 kind: ConfigMap

@@ -118,7 +118,7 @@ impl Access {
             Self::AuthDisabled | Self::Anonymous => true,
             Self::Certificate(name) => match app.store.find_certificate(name) {
                 TokenLookup::Found(now) => now.rights.covers(&Rights::of_certificate()),
-                TokenLookup::Pending => false,
+                TokenLookup::Pending(next) => next.covers(&Rights::of_certificate()),
                 TokenLookup::Absent => true,
             },
             Self::Admin(key) | Self::Node(key) => app.auth.trusts_key(*key),
@@ -128,7 +128,11 @@ impl Access {
                     (_, TokenId::CERTIFICATE) => app.store.find_certificate(&token.name),
                     (_, id) => app.store.find_token(id),
                 };
-                matches!(found, TokenLookup::Found(now) if now.rights.covers(&token.rights))
+                match found {
+                    TokenLookup::Found(now) => now.rights.covers(&token.rights),
+                    TokenLookup::Pending(next) => next.covers(&token.rights),
+                    TokenLookup::Absent => false,
+                }
             }
         };
         if is_valid { Ok(()) } else { Err(StoreError::PermissionDenied(Denied::ExpiredOrRevoked)) }

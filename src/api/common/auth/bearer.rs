@@ -108,7 +108,7 @@ async fn wait_for_token(
                 return Ok(Some(token));
             }
             TokenLookup::Found(_) => partitioned_error,
-            TokenLookup::Pending => pending_error,
+            TokenLookup::Pending(_) => pending_error,
             TokenLookup::Absent => return Ok(None),
         };
         if Instant::now() >= deadline {
