@@ -258,7 +258,7 @@ boot_node() {
   for n in {1..3}; do ((n == $1)) || ip route add "10.244.$n.0/24" via "10.77.0.1$n"; done
   echo 1 >/proc/sys/net/ipv4/ip_forward
   mount --make-rshared /
-  mkdir -p /run/cni /var/lib/volumes/{standard-ReadWriteOnce,standard-ReadWriteOncePod,fast-ssd-ReadWriteOncePod}-{1..8}
+  mkdir -p /run/cni /var/lib/volumes/{standard-ReadWriteOnce,standard-ReadWriteOncePod,fast-ssd-ReadWriteOncePod}-{1..16}
 
   cat >/run/cni/pods.conflist <<END
 {"cniVersion": "0.4.0", "name": "pods", "plugins": [{"type": "ptp", "ipam": {
@@ -320,7 +320,7 @@ END
   done
   for kind in standard-ReadWriteOnce standard-ReadWriteOncePod fast-ssd-ReadWriteOncePod; do
     for n in $(seq "$NODES"); do
-      for i in {1..8}; do
+      for i in {1..16}; do
         cat <<END
 ---
 apiVersion: v1
