@@ -21,8 +21,8 @@ use crate::run::Simulation;
 
 /// The least time that an operator needs to start a restore.
 const OPERATOR_DELAY: Duration = Duration::from_secs(1);
-/// Many rounds of discovery, and longer than their deadline.
-const OBSERVATION: Duration = Duration::from_secs(3);
+/// A restore needs two rounds of discovery, and each waits for the absent spare nodes.
+const OBSERVATION: Duration = Duration::from_secs(8);
 /// About the number of disk calls until a restored node serves.
 const RESTORE_CALLS: u64 = 60;
 
