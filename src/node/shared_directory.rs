@@ -6,6 +6,7 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,28 +25,44 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct SharedDirectory {
     path: PathBuf,
+    restore_from: PathBuf,
     disk: Arc<dyn Disk>,
     tasks: Tasks,
 }
 
 impl SharedDirectory {
-    /// `None` unless `restore_from` and `backup_dir` name the same directory.
+    /// `None` unless `restore_from` and `backup_dir` are both local.
     pub(super) fn of(Node { config, os, tasks, .. }: &Node) -> Option<Self> {
         let Some(Location::Local(path)) = config.backups.dir.clone() else { return None };
-        let is_restored = config.backups.restore_from == config.backups.dir;
-        is_restored.then(|| Self { path, disk: os.disk.clone(), tasks: tasks.clone() })
+        let Location::Local(restore_from) = config.backups.restore_from.clone()? else {
+            return None;
+        };
+        Some(Self { path, restore_from, disk: os.disk.clone(), tasks: tasks.clone() })
+    }
+
+    /// Whether `restore_from` is this directory, also through a link or another mount.
+    async fn is_restored(&self) -> Result<bool, String> {
+        let from = self.restore_from.clone();
+        let id = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+        self.run(move |_, dir| Ok(dir == from || id(dir).is_some_and(|it| Some(it) == id(&from))))
+            .await
     }
 
     pub(super) async fn announce(&self, node: &NodeName) -> Infallible {
         loop {
-            let name = file_name(node);
-            // After an error, the first node reports that this one has not written its file.
-            let _ = self.run(move |disk, dir| disk::replace_file(disk, dir, &name, b"")).await;
+            if self.is_restored().await == Ok(true) {
+                let name = file_name(node);
+                // After an error, the first node reports that this one has not written its file.
+                let _ = self.run(move |disk, dir| disk::replace_file(disk, dir, &name, b"")).await;
+            }
             sleep(INTERVAL).await;
         }
     }
 
     pub(super) async fn check(&self, others: Vec<NodeName>) -> Result<(), String> {
+        if !self.is_restored().await? {
+            return Ok(());
+        }
         for name in others.iter().map(file_name) {
             self.run(move |disk, dir| disk::remove_if_exists(disk, &dir.join(name))).await?;
         }

@@ -119,20 +119,21 @@ fn a_reader_of_all_keys_takes_a_backup_from_which_an_empty_node_starts() {
 
 #[test]
 fn no_empty_cluster_starts_beside_a_backup_that_a_listing_does_not_show() {
-    for (setup, second_dir, reason) in [
-        ("ln -s /unmounted/backup saved/newest", "saved", "this link has no target"),
-        ("touch 'saved/backup#1'", "saved", "has no good backup"),
+    for (setup, dirs, reason) in [
+        ("ln -s /unmounted/backup saved/newest", ["saved"; 2], "this link has no target"),
+        ("touch 'saved/backup#1'", ["saved"; 2], "has no good backup"),
         (
             "mkdir own && touch saved/.probe-node2+member",
-            "own",
+            ["saved", "own"],
             "node2 does not share the directory",
         ),
+        ("mkdir own && ln -s saved link", ["link", "own"], "node2 does not share the directory"),
     ] {
         let mut cluster = Cluster::unstarted(2, &[]);
         cluster.nodes[0].shell(&format!("mkdir saved && {setup}"), 0);
-        for (node, dir) in cluster.nodes.iter_mut().zip(["saved", second_dir]) {
+        for (node, dir) in cluster.nodes.iter_mut().zip(dirs) {
             node.set_flag("--backup-dir", dir);
-            node.set_flag("--restore-from", dir);
+            node.set_flag("--restore-from", "saved");
             node.start();
         }
         let first = &cluster.nodes[0];
