@@ -35,7 +35,7 @@ const FILE_MAX_BYTES: usize = 1 << 20;
 /// What a node knows about a token, or about the rights of a certificate.
 pub enum TokenLookup {
     Found(Arc<Token>),
-    /// This node declares it with these rights, but the declaration is not applied.
+    /// This node's declaration is not applied. Open requests keep at most these rights.
     Pending(Rights),
     Absent,
 }
@@ -177,10 +177,13 @@ impl Store {
         self.with_state(|state| {
             let ids = certificate_token_ids(name).into_iter();
             let mut missing = ids.take_while(|id| state.token(*id).is_none());
-            if let Some(declared) = missing.find_map(|id| credentials.tokens.get(&id)) {
-                return TokenLookup::Pending(declared.rights.clone());
+            let pending = missing.find_map(|id| credentials.tokens.get(&id)).map(|it| &it.rights);
+            match (pending, state.certificate_token(name)) {
+                // The file grants nothing: until it is applied, the rights of `*` are the limit.
+                (Some(next), Some(now)) => TokenLookup::Pending(now.rights.limited_to(next)),
+                (Some(next), None) => TokenLookup::Pending(next.clone()),
+                (None, now) => now.map_or(TokenLookup::Absent, TokenLookup::Found),
             }
-            state.certificate_token(name).map_or(TokenLookup::Absent, TokenLookup::Found)
         })
     }
 

@@ -14,7 +14,9 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVersion};
 
 use crate::support::cluster::{Cluster, Node};
-use crate::support::http::{Connection, Request, Response, connect, delete, get, post, put};
+use crate::support::http::{
+    Connection, JsonStream, Request, Response, StreamItem, connect, delete, get, post, put,
+};
 use crate::support::{BITACORA, WAIT_TIMEOUT, eventually, secret};
 
 const HOUR: Duration = Duration::from_hours(1);
@@ -206,6 +208,35 @@ fn the_rights_of_a_star_apply_to_each_undeclared_name_by_itself() {
     let lease = send("one", post("/v1/leases", r#"{"ttl":"1m"}"#)).field("lease");
     let keep_alive = || post(format!("/v1/leases/{}/keepalive", lease.as_str().unwrap()), "");
     assert_eq!(["one", "two"].map(|name| send(name, keep_alive()).status), [200, 403]);
+}
+
+#[test]
+fn a_declaration_that_only_a_follower_has_keeps_no_watch_open() {
+    let mut setup = Setup::start(2);
+    for at in 0..2 {
+        let (file, node) = (setup.write(&format!("{at}.toml"), ""), &mut setup.cluster.nodes[at]);
+        node.kill();
+        node.set_flag("--credentials-file", file.to_str().unwrap());
+        node.start();
+    }
+    setup.cluster.wait_until_ready();
+    let (leader, follower) = (setup.cluster.leader(), setup.cluster.followers()[0]);
+    let node = &setup.cluster.nodes[follower];
+    let connection = Connection::open_tls(node.port, &setup.client("app")).unwrap();
+    let watch = get("/v1/watch?prefix=a");
+    let mut watch = JsonStream::from_connection(connection, watch, false).unwrap();
+    for (at, text, name, status) in [
+        (follower, "certificates.app = {read = [''], write = [''], metrics = true}", "app", 503),
+        (leader, "[certificates.'*']", "other", 403),
+    ] {
+        setup.write(&format!("{at}.toml"), text);
+        let read = || send(node, &setup.client(name), &get("/v1/kv/a")).unwrap().status;
+        eventually(text, WAIT_TIMEOUT, || (read() == status).then_some(()));
+    }
+    node.send(&put("/v1/kv/a", "news")).expect_status(200);
+    while let StreamItem::Entry(item) = watch.next(WAIT_TIMEOUT).unwrap() {
+        assert!(!item.to_string().contains("news"), "{item}");
+    }
 }
 
 #[test]

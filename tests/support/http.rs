@@ -371,8 +371,15 @@ impl JsonStream {
     }
 
     /// Sends the request and opens its streaming response.
-    pub fn from_request(port: u16, mut request: Request, is_sse: bool) -> io::Result<Self> {
-        let mut connection = Connection::open(port)?;
+    pub fn from_request(port: u16, request: Request, is_sse: bool) -> io::Result<Self> {
+        Self::from_connection(Connection::open(port)?, request, is_sse)
+    }
+
+    pub fn from_connection(
+        mut connection: Connection,
+        mut request: Request,
+        is_sse: bool,
+    ) -> io::Result<Self> {
         if is_sse {
             request = request.header("Accept", "text/event-stream");
         }
