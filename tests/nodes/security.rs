@@ -64,7 +64,7 @@ const ALLOWED_TOKENS: [(&str, &[&str]); 10] = [
             "POST /v1/writes/{id}/cancel",
         ],
     ),
-    ("all", &["GET /v1/leases"]),
+    ("all", &["GET /v1/leases", "GET /v1/backup"]),
     // Each token sees its own part of the log.
     ("other reader writer both all", &["GET /v1/log"]),
     ("other writer both", &["POST /v1/log/{index}/undo"]),
