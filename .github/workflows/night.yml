@@ -19,7 +19,7 @@ jobs:
       volumes:
         - /dev:/dev
         - /var/lib/docker
-    timeout-minutes: 180
+    timeout-minutes: 360
     steps:
       - uses: actions/checkout@v6
         with:
