@@ -133,13 +133,26 @@ fn no_empty_cluster_starts_beside_a_backup_that_a_listing_does_not_show() {
         cluster.nodes[0].shell(&format!("mkdir saved && {setup}"), 0);
         for (node, dir) in cluster.nodes.iter_mut().zip(dirs) {
             node.set_flag("--backup-dir", dir);
-            node.set_flag("--restore-from", "saved");
+            node.set_flag("--restore-from", if dir == "link" { "saved" } else { dir });
             node.start();
         }
         let first = &cluster.nodes[0];
         eventually(reason, WAIT_TIMEOUT, || first.log_text().contains(reason).then_some(()));
         assert!(!first.data_dir.join("identity").exists());
     }
+}
+
+#[test]
+fn a_cluster_starts_from_a_shared_directory_under_another_path() {
+    let dir = tempfile::tempdir().unwrap();
+    let (saved, link) = (dir.path().join("saved"), dir.path().join("link"));
+    fs::create_dir(&saved).unwrap();
+    std::os::unix::fs::symlink(&saved, &link).unwrap();
+    let back_up = format!("bitacora put a 1 && bitacora backup {}/old", path(&saved));
+    Cluster::start(1, &[]).nodes[0].shell(&back_up, 0);
+
+    let cluster = Cluster::start(2, &["--backup-dir", path(&link), "--restore-from", path(&saved)]);
+    assert_eq!(cluster.nodes[1].send(&get("/v1/kv/a")).text(), "1");
 }
 
 #[test]
