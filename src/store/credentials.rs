@@ -96,7 +96,11 @@ impl Credentials {
             token.expires_unix_ms().is_none().then_some(reduced)
         });
         let all = self.tokens.values().cloned().chain(reduced);
-        all.filter(|it| state.declaration_status(it) == Pending).collect()
+        let mut pending: Vec<_> =
+            all.filter(|it| state.declaration_status(it) == Pending).collect();
+        // `*` comes last. Otherwise a new name would have the new rights of `*` until its own entry.
+        pending.sort_by_key(|it| it.name.as_str() == "cert:*");
+        pending
     }
 
     fn file_errors(&self) -> impl Iterator<Item = String> {

@@ -211,6 +211,23 @@ fn the_rights_of_a_star_apply_to_each_undeclared_name_by_itself() {
 }
 
 #[test]
+fn a_star_is_applied_after_the_names_that_it_must_not_affect() {
+    let mut setup = Setup::start(1);
+    let names: Vec<_> = (0..12).map(|at| format!("[certificates.app{at}]")).collect();
+    let file = setup.write("all.toml", &format!("[certificates.'*']\n{}", names.join("\n")));
+    let node = &mut setup.cluster.nodes[0];
+    node.kill();
+    node.set_flag("--credentials-file", file.to_str().unwrap());
+    node.start();
+    let position = eventually("`*` is applied", WAIT_TIMEOUT, || {
+        let log = node.log_text();
+        let mut applied = log.lines().filter(|line| line.contains("applied a declaration"));
+        applied.position(|line| line.contains("cert:*"))
+    });
+    assert_eq!(position, names.len());
+}
+
+#[test]
 fn a_declaration_that_only_a_follower_has_keeps_no_watch_open() {
     let mut setup = Setup::start(2);
     for at in 0..2 {
