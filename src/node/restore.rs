@@ -52,13 +52,14 @@ impl Restore for Node {
         let (shared, others) = (SharedDirectory::of(self), others.cloned().collect());
         let (config, os, tasks) = (self.config.clone(), self.os.clone(), self.tasks.clone());
         Box::pin(async move {
-            if let Some(shared) = shared {
-                shared.check(others).await.map_err(|error| describe(&error))?;
-            }
+            let is_backup_dir = match shared {
+                Some(shared) => shared.check(others).await.map_err(|error| describe(&error))?,
+                None => config.backups.restore_from == config.backups.dir,
+            };
             let stop = tasks.stop_token();
             let done = tasks.spawn_blocking("restore", move || {
-                let source = find_source(&config, &stop).map_err(|error| describe(&error))?;
-                source
+                find_source(&config, is_backup_dir, &stop)
+                    .map_err(|error| describe(&error))?
                     .map(|it| write_files(it, &config, &os).map_err(|it| describe(&it)))
                     .transpose()
             });
@@ -102,11 +103,22 @@ pub(super) fn finish(disk: &dyn Disk, data_dir: &Path) -> Result<(), IdentityErr
 
 /// `None` if the cluster may start empty. Only its own folder is empty before its first start. Any
 /// other empty location is a mistake, and so is a missing directory: its volume may not be mounted.
-fn find_source(config: &Config, stop: &StopToken) -> Result<Option<Source>, Error> {
+fn find_source(
+    config: &Config,
+    is_backup_dir: bool,
+    stop: &StopToken,
+) -> Result<Option<Source>, Error> {
     let Some(from) = &config.backups.restore_from else { return Ok(None) };
     let report = |line: &str| tracing::warn!(event = "restoring", "{line}");
-    if config.backups.dir.as_ref() != Some(from) {
-        return Source::open(from, stop, &report).map(Some);
+    if !is_backup_dir {
+        let source = Source::open(from, stop, &report)?;
+        if let Some(dir) = &config.backups.dir {
+            report(&format!(
+                "restore_from ignores any newer backup in {dir}. After this restore, set it to \
+                 backup_dir or remove it, or the next restore uses {from} again"
+            ));
+        }
+        return Ok(Some(source));
     }
     let folder = Folder::open(from, stop)?;
     let listing = match folder.list()? {

@@ -40,12 +40,13 @@ impl SharedDirectory {
         Some(Self { path, restore_from, disk: os.disk.clone(), tasks: tasks.clone() })
     }
 
-    /// Whether `restore_from` is this directory, also through a link or another mount.
+    /// Whether `restore_from` is this directory, also through a link or a bind mount.
     async fn is_restored(&self) -> Result<bool, String> {
         let from = self.restore_from.clone();
-        let id = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
-        self.run(move |_, dir| Ok(dir == from || id(dir).is_some_and(|it| Some(it) == id(&from))))
-            .await
+        self.run(move |_, dir| {
+            Ok(dir == from || file_id(dir)?.zip(file_id(&from)?).is_some_and(|(a, b)| a == b))
+        })
+        .await
     }
 
     pub(super) async fn announce(&self, node: &NodeName) -> Infallible {
@@ -59,9 +60,10 @@ impl SharedDirectory {
         }
     }
 
-    pub(super) async fn check(&self, others: Vec<NodeName>) -> Result<(), String> {
+    /// Returns whether `restore_from` is this directory. If so, all `others` must share it.
+    pub(super) async fn check(&self, others: Vec<NodeName>) -> Result<bool, String> {
         if !self.is_restored().await? {
-            return Ok(());
+            return Ok(false);
         }
         for name in others.iter().map(file_name) {
             self.run(move |disk, dir| disk::remove_if_exists(disk, &dir.join(name))).await?;
@@ -71,13 +73,13 @@ impl SharedDirectory {
             // Unlike the lookup of a name, a listing revalidates the cache of an NFS client.
             let names = self.run(Disk::list).await?;
             match others.iter().find(|node| !names.contains(&file_name(node))) {
-                None => return Ok(()),
+                None => return Ok(true),
                 Some(_) if Instant::now() < deadline => sleep(INTERVAL).await,
                 Some(node) => {
                     return Err(format!(
-                        "{node} does not share the directory {}, or cannot write to it, and may \
-                         have newer backups. Use a shared directory or a URL, or name the backup \
-                         in restore_from",
+                        "{node} does not share the directory {}, cannot write to it, or has another \
+                         restore_from. It may have newer backups. Use a shared directory or a URL, \
+                         or name the backup in restore_from",
                         self.path.display()
                     ));
                 }
@@ -93,6 +95,15 @@ impl SharedDirectory {
         let done = self.tasks.spawn_blocking("shared-directory", move || call(&*disk, &path)).await;
         let done = done.map_err(|failure| failure.to_string())?;
         done.map_err(|error| format!("cannot use {}: {error}", self.path.display()))
+    }
+}
+
+/// The device and the inode, or `None` if there is no such file.
+fn file_id(path: &Path) -> io::Result<Option<(u64, u64)>> {
+    match path.metadata() {
+        Ok(metadata) => Ok(Some((metadata.dev(), metadata.ino()))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(io::Error::other(format!("cannot stat {}: {error}", path.display()))),
     }
 }
 

@@ -128,6 +128,7 @@ fn no_empty_cluster_starts_beside_a_backup_that_a_listing_does_not_show() {
             "node2 does not share the directory",
         ),
         ("mkdir own && ln -s saved link", ["link", "own"], "node2 does not share the directory"),
+        ("ln -s link link", ["link", "saved"], "cannot stat link"),
     ] {
         let mut cluster = Cluster::unstarted(2, &[]);
         cluster.nodes[0].shell(&format!("mkdir saved && {setup}"), 0);
@@ -143,7 +144,7 @@ fn no_empty_cluster_starts_beside_a_backup_that_a_listing_does_not_show() {
 }
 
 #[test]
-fn a_cluster_starts_from_a_shared_directory_under_another_path() {
+fn a_restore_recognises_the_backup_directory_under_another_path() {
     let dir = tempfile::tempdir().unwrap();
     let (saved, link) = (dir.path().join("saved"), dir.path().join("link"));
     fs::create_dir(&saved).unwrap();
@@ -151,8 +152,12 @@ fn a_cluster_starts_from_a_shared_directory_under_another_path() {
     let back_up = format!("bitacora put a 1 && bitacora backup {}/old", path(&saved));
     Cluster::start(1, &[]).nodes[0].shell(&back_up, 0);
 
-    let cluster = Cluster::start(2, &["--backup-dir", path(&link), "--restore-from", path(&saved)]);
-    assert_eq!(cluster.nodes[1].send(&get("/v1/kv/a")).text(), "1");
+    for (from, warns) in [(saved.clone(), false), (saved.join("old"), true)] {
+        let flags = ["--backup-dir", path(&link), "--restore-from", path(&from)];
+        let cluster = Cluster::start(2, &flags);
+        assert_eq!(cluster.nodes[1].send(&get("/v1/kv/a")).text(), "1");
+        assert_eq!(cluster.nodes[0].log_text().contains("ignores any newer backup"), warns);
+    }
 }
 
 #[test]

@@ -55,7 +55,7 @@ restore:
   # Without it, a lost cluster returns empty, and its backups become the newest in backup.url.
   enabled: true
   # A backup, a snapshot of etcd, or a folder. Empty: the newest good backup in backup.url, and an
-  # empty cluster if that has no files.
+  # empty cluster if that has no files. Clear it after the restore, or the next restore uses it again.
   url: ""
 
 # Set no CPU limit: a throttled leader looks like a failed one. A node sizes itself by the memory
