@@ -43,7 +43,8 @@ PORT = int(os.environ.get("BITACORA_COMPOSE_PORT", "5480"))
 NODES = {f"node{n}": f"http://127.0.0.1:{PORT + n - 1}" for n in (1, 2, 3)}
 PROMETHEUS, ALERTMANAGER, GRAFANA, JAEGER = (f"http://127.0.0.1:{PORT + n}" for n in (3, 4, 5, 6))
 
-BUILD_TIMEOUT_S = 1200
+# Ends a build that hangs. Its speed is not under test.
+BUILD_TIMEOUT_S = 3600
 # The documents promise it.
 VISIBLE_TIMEOUT_S = 15
 START_TIMEOUT_S = 180
