@@ -44,6 +44,10 @@ impl SharedDirectory {
     async fn is_restored(&self) -> Result<bool, String> {
         let from = self.restore_from.clone();
         self.run(move |_, dir| {
+            // A broken mount of the directory must not block the restore of a copy.
+            if from.is_file() {
+                return Ok(false);
+            }
             Ok(dir == from || file_id(dir)?.zip(file_id(&from)?).is_some_and(|(a, b)| a == b))
         })
         .await

@@ -158,6 +158,10 @@ fn a_restore_recognises_the_backup_directory_under_another_path() {
         assert_eq!(cluster.nodes[1].send(&get("/v1/kv/a")).text(), "1");
         assert_eq!(cluster.nodes[0].log_text().contains("ignores any newer backup"), warns);
     }
+    let (file, broken) = (saved.join("old"), saved.join("old/directory"));
+    let cluster =
+        Cluster::start(1, &["--backup-dir", path(&broken), "--restore-from", path(&file)]);
+    assert_eq!(cluster.nodes[0].send(&get("/v1/kv/a")).text(), "1");
 }
 
 #[test]
