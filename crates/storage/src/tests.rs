@@ -297,8 +297,19 @@ impl Node {
 
 #[test]
 fn reads_agree_with_the_model_across_flushes_pruning_restarts_and_transfers() {
+    assert!(compare_with_model(2) > 0);
+}
+
+#[test]
+#[ignore = "slow: run .ci/night slow"]
+fn reads_agree_with_the_model_for_many_seeds() {
+    assert!(compare_with_model(12) > 30);
+}
+
+/// Returns the number of snapshots that were installed.
+fn compare_with_model(seeds: u64) -> usize {
     let mut installs = 0;
-    for seed in 0..12 {
+    for seed in 0..seeds {
         let (model, mut random) = (Model::random(seed, 900), StdRng::seed_from_u64(seed));
         let mut nodes = [1, 2, 3].map(|end| Node::at(&model, end));
         for _ in 0..90 {
@@ -320,7 +331,7 @@ fn reads_agree_with_the_model_across_flushes_pruning_restarts_and_transfers() {
             node.check(&model).unwrap();
         }
     }
-    assert!(installs > 30, "{installs}");
+    installs
 }
 
 #[test]
@@ -620,6 +631,7 @@ fn a_closed_storage_changes_no_file() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn no_changed_byte_with_a_valid_checksum_causes_a_panic() {
     for seed in fuzzing::seeds() {
         for (at, byte) in (1..seed.len()).cartesian_product([0, 255]) {
