@@ -167,8 +167,11 @@ fn a_restore_recognises_the_backup_directory_under_another_path() {
 #[test]
 fn an_empty_directory_that_all_nodes_share_permits_an_empty_cluster() {
     let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path().to_str().unwrap();
-    let cluster = Cluster::start(2, &["--backup-dir", dir, "--restore-from", dir]);
+    let (backups, link) = (dir.path().join("backups"), dir.path().join("link"));
+    fs::create_dir(&backups).unwrap();
+    std::os::unix::fs::symlink(&backups, &link).unwrap();
+    let flags = ["--backup-dir", path(&backups), "--restore-from", path(&link)];
+    let cluster = Cluster::start(2, &flags);
     assert!(cluster.nodes[0].log_text().contains("nothing_to_restore"));
 }
 
