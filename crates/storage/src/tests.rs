@@ -297,13 +297,14 @@ impl Node {
 
 #[test]
 fn reads_agree_with_the_model_across_flushes_pruning_restarts_and_transfers() {
-    assert!(compare_with_model(2) > 0);
+    assert_ne!(compare_with_model(2), 0, "no snapshot was installed");
 }
 
 #[test]
 #[ignore = "slow: run .ci/night slow"]
 fn reads_agree_with_the_model_for_many_seeds() {
-    assert!(compare_with_model(12) > 30);
+    let installs = compare_with_model(12);
+    assert!(installs > 30, "only {installs} snapshots were installed");
 }
 
 /// Returns the number of snapshots that were installed.
