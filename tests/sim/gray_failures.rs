@@ -32,7 +32,7 @@ pub fn ensure(holds: bool, violation: &str) -> Checked {
 }
 
 /// The status of the response; 0 if there is none.
-async fn send(net: &Net, at: usize, method: &str, target: &str, body: String) -> u16 {
+pub async fn send(net: &Net, at: usize, method: &str, target: &str, body: String) -> u16 {
     let request =
         Request::builder().method(method).uri(target).header("content-length", body.len());
     let exchange = net.exchange((EXTERNAL, at), request.body(Bytes::from(body)).unwrap());

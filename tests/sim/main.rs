@@ -31,6 +31,7 @@ mod etcd;
 mod gray_failures;
 mod host;
 mod invariants;
+mod large_messages;
 mod lease_client;
 mod lease_handover;
 mod legacy_mode;
@@ -67,7 +68,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 55] = [
+const REQUIRED_COUNTERS: [&str; 56] = [
+    "large messages",
     "discards",
     "writes_undone",
     "value_cache_misses",
@@ -130,6 +132,8 @@ struct Args {
     first: u64,
     count: u64,
     fault_duration: Duration,
+    /// No further seed starts after this much real time.
+    time_budget: Duration,
     jobs: usize,
     /// Number of seeds that are run twice and compared.
     determinism_seeds: u64,
@@ -149,6 +153,7 @@ impl Args {
             first: 1,
             count: 24,
             fault_duration: Duration::from_secs(300),
+            time_budget: Duration::MAX,
             jobs,
             determinism_seeds: 0,
             verbose: false,
@@ -172,12 +177,14 @@ impl Args {
                 "first" => args.first = number,
                 "seeds" => args.count = number,
                 "seconds" => args.fault_duration = Duration::from_secs(number),
+                "minutes" => args.time_budget = Duration::from_secs(number.saturating_mul(60)),
                 "jobs" => args.jobs = usize::try_from(number).unwrap_or(1).max(1),
                 "gate" => args.determinism_seeds = number,
                 "floors" => args.checks_coverage = number > 0,
                 "stop" => args.fail_fast = number > 0,
                 _ => {
-                    let known = "seed, first, seeds, seconds, jobs, gate, floors, stop, faults";
+                    let known =
+                        "seed, first, seeds, seconds, minutes, jobs, gate, floors, stop, faults";
                     return Err(format!("{name}: not one of {known}"));
                 }
             }
@@ -242,7 +249,7 @@ fn main() -> ExitCode {
             scope.spawn(|| {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= args.first + args.count {
+                    if seed >= args.first + args.count || started.elapsed() > args.time_budget {
                         return;
                     }
                     // Each run has its own thread, so that it leaves no state for the next run.

@@ -10,7 +10,10 @@ use axum::http::{HeaderMap, HeaderValue, Method, Request, header};
 use bitacora::api::{ConnectionTrust, Routes};
 use bitacora_os::scope::SimulatedProcess;
 use bitacora_peer::proxy::Forwarder;
-use bitacora_peer::{BoxFuture, HttpRequest, HttpResponse, Message, PeerError, Rpc, Transport};
+use bitacora_peer::{
+    BoxFuture, FORWARDED_RESPONSE_MAX_BYTES, HttpRequest, HttpResponse, Message, PeerError,
+    RESPONSE_MAX_BYTES, Rpc, Transport,
+};
 use bitacora_security::keyring::Keyring;
 use bitacora_security::secret::KeyId;
 use bitacora_types::NodeUrl;
@@ -26,7 +29,6 @@ use crate::invariants::InvariantChecker;
 
 /// Stands for clients and the operator, which are not nodes. Partitions do not affect them.
 pub const EXTERNAL: usize = usize::MAX;
-const RESPONSE_MAX_BYTES: usize = 32 << 20;
 const PACKET_BYTES: usize = 500;
 /// How long a client keeps a streaming response open.
 pub const WATCH_DURATION: Duration = Duration::from_secs(1);
@@ -402,6 +404,27 @@ impl Net {
         }
     }
 
+    /// An exchange between two nodes, with the headers, limits and errors of the real transport.
+    async fn send(
+        self,
+        link: (usize, usize),
+        HttpRequest { method, path_and_query, mut headers, body }: HttpRequest,
+        response_max_bytes: usize,
+    ) -> Result<HttpResponse, PeerError> {
+        // Without it, the receiver allows only small messages.
+        headers.insert(header::CONTENT_LENGTH, body.len().into());
+        let mut request = Request::builder().method(method).uri(path_and_query).body(body).unwrap();
+        *request.headers_mut() = headers;
+        match self.exchange(link, request).await {
+            Ok(response) if response.body.len() > response_max_bytes => {
+                Err(PeerError::Broken("the response is too large".to_owned()))
+            }
+            Ok(SimResponse { status, headers, body }) => Ok(HttpResponse { status, headers, body }),
+            Err(ConnectionError::Refused) => Err(PeerError::Unreachable("refused".to_owned())),
+            Err(ConnectionError::Reset) => Err(PeerError::Broken("reset".to_owned())),
+        }
+    }
+
     fn should_duplicate(&self) -> bool {
         let mut inner = self.inner();
         let duplicates_per_mille = inner.conditions.duplicates_per_mille;
@@ -426,7 +449,7 @@ async fn serve(
     let body = if is_stream {
         collect_stream(body).await
     } else {
-        axum::body::to_bytes(body, RESPONSE_MAX_BYTES).await.unwrap_or_default()
+        axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default()
     };
     let response = SimResponse { status: parts.status.as_u16(), headers: parts.headers, body };
     checks.check_response(node, is_write, &response);
@@ -464,30 +487,21 @@ impl Transport for SimTransport {
             let unknown = Err(PeerError::Unreachable("no such host".to_owned()));
             return Box::pin(std::future::ready(unknown));
         };
-        let request = move || {
-            let request = Request::post(message.rpc.path());
-            request.body(message.body.clone()).unwrap()
-        };
-        if net.should_duplicate() && may_duplicate(message.rpc) {
-            let (net, request) = (net.clone(), request());
-            let process = SimulatedProcess::current();
+        let may_duplicate = message.rpc != Rpc::Control;
+        let request = HttpRequest::from(message);
+        if net.should_duplicate() && may_duplicate {
+            let duplicate = net.clone().send((me, to), request.clone(), RESPONSE_MAX_BYTES);
             let duplicate = async move {
-                let once = Duration::from_secs(5);
-                let _ = tokio::time::timeout(once, net.exchange((me, to), request)).await;
+                let _ = tokio::time::timeout(Duration::from_secs(5), duplicate).await;
             };
-            if let Some(process) = process {
+            if let Some(process) = SimulatedProcess::current() {
                 let _task = process.spawn(duplicate);
             }
         }
         Box::pin(async move {
-            match tokio::time::timeout(timeout, net.exchange((me, to), request())).await {
-                Ok(Ok(response)) => into_peer_result(response),
-                Ok(Err(ConnectionError::Refused)) => {
-                    Err(PeerError::Unreachable("refused".to_owned()))
-                }
-                Ok(Err(ConnectionError::Reset)) => Err(PeerError::Broken("reset".to_owned())),
-                Err(_) => Err(PeerError::Timeout(timeout)),
-            }
+            let response = net.send((me, to), request, RESPONSE_MAX_BYTES);
+            let response = tokio::time::timeout(timeout, response).await;
+            response.unwrap_or(Err(PeerError::Timeout(timeout)))?.into_body()
         })
     }
 
@@ -520,31 +534,8 @@ impl Forwarder for SimTransport {
         let (net, me, to) = (self.net.clone(), self.me, self.net.find_host(leader));
         Box::pin(async move {
             let to = to.ok_or_else(|| PeerError::Unreachable("no such host".to_owned()))?;
-            let HttpRequest { method, path_and_query, headers, body } = request;
-            net.count_many("forwarded", (path_and_query != Rpc::Control.path()).into());
-            let mut request = Request::builder().method(method).uri(path_and_query);
-            *request.headers_mut().unwrap() = headers;
-            match net.exchange((me, to), request.body(body).unwrap()).await {
-                Ok(SimResponse { status, headers, body }) => {
-                    Ok(HttpResponse { status, headers, body })
-                }
-                Err(ConnectionError::Refused) => Err(PeerError::Unreachable("refused".to_owned())),
-                Err(ConnectionError::Reset) => Err(PeerError::Broken("reset".to_owned())),
-            }
+            net.count_many("forwarded", (request.path_and_query != Rpc::Control.path()).into());
+            net.send((me, to), request, FORWARDED_RESPONSE_MAX_BYTES).await
         })
     }
-}
-
-const fn may_duplicate(rpc: Rpc) -> bool {
-    !matches!(rpc, Rpc::Control)
-}
-
-fn into_peer_result(response: SimResponse) -> Result<Bytes, PeerError> {
-    if (200..300).contains(&response.status) {
-        return Ok(response.body);
-    }
-    let problem: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
-    let text = |name: &str| problem[name].as_str().unwrap_or_default().to_owned();
-    let (code, detail) = (text("code"), text("detail"));
-    Err(PeerError::Refused { status: response.status, code, detail })
 }

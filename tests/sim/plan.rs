@@ -24,6 +24,7 @@ pub struct Plan {
     pub snapshot_entries: u64,
     pub keep_bytes: u64,
     pub cache_bytes: u64,
+    pub body_max_bytes: u64,
     pub network: NetworkConditions,
     /// Minimum and maximum time to write a batch to disk, in microseconds.
     pub disk_latency_us: (u64, u64),
@@ -225,6 +226,7 @@ impl Plan {
             snapshot_entries,
             keep_bytes: [0, 20, snapshot_entries][random.random_range(0..3)] * 200,
             cache_bytes: [1_000, 100_000][random.random_range(0..2)],
+            body_max_bytes: 1024,
             network,
             disk_latency_us: [(50, 500), (200, 3_000), (1_000, 20_000)][random.random_range(0..3)],
             clients: random.random_range(3..7),
@@ -310,7 +312,7 @@ impl Plan {
         config.log.table_bytes = self.table_bytes;
         config.log.index_and_cache_bytes = 0;
         config.log.disk_reserve_bytes = self.segment_bytes * 2;
-        config.limits.body_max_bytes = 1024;
+        config.limits.body_max_bytes = self.body_max_bytes;
         config.limits.memory_max_bytes = bitacora_config::MEMORY_MIN_BYTES;
         if self.state_max_bytes > 0 {
             config.limits.state_max_bytes = self.state_max_bytes;

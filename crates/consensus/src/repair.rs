@@ -5,9 +5,10 @@
 //! - Damage fences a node only if it blocks applying, and a majority has continued without it.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
-use bitacora_peer::{Message, Refusal, RefusalReason, Rpc, envelope};
+use bitacora_peer::{Message, PeerError, Refusal, RefusalReason, Rpc, envelope};
 use bitacora_storage::{RecordsRequest, RecordsResponse, Repair};
 use bitacora_tasks::OnError;
 use bitacora_types::Index;
@@ -27,6 +28,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// After so many repairs in vain, the other members no longer have the value that an entry needs.
 const ATTEMPTS_BEFORE_FENCING: u32 = 8;
+
+const _: () = assert!(RecordsResponse::MAX_BYTES <= bitacora_peer::RESPONSE_MAX_BYTES);
 
 impl Consensus {
     pub(super) fn spawn_repair_task(&self) {
@@ -99,38 +102,60 @@ async fn repair(raft: &Raft, file: u64) -> io::Result<bool> {
         raft.context().tasks.spawn_blocking("storage-repair", move || storage.start_repair(file));
     let Some(mut repair) = started.await.map_err(io::Error::other)? else { return Ok(true) };
     // The leader is the member that is most likely to respond.
-    let (mut members, leader) = (raft.members().to_vec(), raft.status().leader);
+    let leader = raft.status().leader;
+    let mut members = other_members(raft);
     members.sort_by_key(|member| Some(member.node) != leader);
     for member in members {
-        fetch(raft, &member, &mut repair).await;
+        if let Err(error) = fetch(raft, &member, &mut repair).await {
+            tracing::warn!(
+                event = "repair_fetch_failed",
+                peer = %member.name,
+                %error,
+                "cannot fetch the records of a damaged table from this member"
+            );
+        }
     }
     Ok(raft.write_storage("storage-repair", move |it| it.finish_repair(&repair)).await?.is_some())
 }
 
-/// Ends when nothing is left to ask for, or the member fails.
-async fn fetch(raft: &Raft, member: &Member, repair: &mut Repair) -> Option<()> {
+fn other_members(raft: &Raft) -> Vec<Arc<Member>> {
+    let me = raft.context().me.node;
+    raft.members().iter().filter(|member| member.node != me).cloned().collect()
+}
+
+/// Asks one member for each record that is still missing.
+async fn fetch(raft: &Raft, member: &Member, repair: &mut Repair) -> Result<(), PeerError> {
+    let invalid = || PeerError::Broken("it has no records, or a wrong checksum".to_owned());
     let mut next = 0;
-    loop {
-        let request = repair.request(next)?;
-        next = repair.add(&request, call(raft, member, &request).await?)?;
+    while let Some(request) = repair.request(next) {
+        let response = call(raft, member, &request).await?;
+        next = repair.add(&request, response).ok_or_else(invalid)?;
     }
+    Ok(())
 }
 
 async fn has_majority_applied(raft: &Raft, index: Index) -> bool {
     let mut ahead = Vec::new();
-    for member in raft.members().iter() {
-        let response = call(raft, member, &RecordsRequest::default()).await;
-        ahead.extend(response.filter(|it| it.next_index > index.get()).map(|_| member.node));
+    for member in other_members(raft) {
+        // A member that fails does not count. The repair has just logged its error.
+        let response = call(raft, &member, &RecordsRequest::default()).await;
+        if response.is_ok_and(|response| response.next_index > index.get()) {
+            ahead.push(member.node);
+        }
     }
     raft.is_quorum(|node| ahead.contains(&node))
 }
 
-async fn call(raft: &Raft, member: &Member, request: &RecordsRequest) -> Option<RecordsResponse> {
-    let context = Some(raft.context()).filter(|it| it.me.node != member.node)?;
+async fn call(
+    raft: &Raft,
+    member: &Member,
+    request: &RecordsRequest,
+) -> Result<RecordsResponse, PeerError> {
+    let context = raft.context();
     let body = envelope::seal(context.me, member.node, &request.encode_to_vec());
-    let response =
-        context.transport.call(&member.url, Message::new(Rpc::Records, body), REQUEST_TIMEOUT);
-    RecordsResponse::decode(response.await.ok()?).ok()
+    let message = Message::new(Rpc::Records, body);
+    let response = context.transport.call(&member.url, message, REQUEST_TIMEOUT).await?;
+    RecordsResponse::decode(response).map_err(|error| PeerError::Broken(error.to_string()))
 }
 
 /// Handles the request of another node for values or changes.

@@ -25,12 +25,13 @@ use tokio::net::TcpStream;
 use super::pool::{Limits, Pool};
 use super::resolver::{Resolver, is_unknown_name};
 use super::{
-    BoxFuture, HttpRequest, HttpResponse, Message, PeerError, TrafficClass, Transport, with_timeout,
+    BoxFuture, HttpRequest, HttpResponse, Message, PeerError, RESPONSE_MAX_BYTES, TrafficClass,
+    Transport, with_timeout,
 };
 
 const LIMITS: Limits = Limits {
     connect_timeout: Duration::from_millis(1500),
-    response_max_bytes: 1 << 20,
+    response_max_bytes: RESPONSE_MAX_BYTES,
     tcp_user_timeout: Duration::from_secs(30),
 };
 
@@ -68,8 +69,9 @@ impl Transport for HttpTransport {
     ) -> BoxFuture<Result<Bytes, PeerError>> {
         let (thread, pool, to) =
             (self.thread.clone(), self.pool(message.rpc.traffic_class()), to.clone());
-        let call =
-            async move { body(with_timeout(timeout, pool.send(&to, &request(message))).await?) };
+        let call = async move {
+            with_timeout(timeout, pool.send(&to, &message.into())).await?.into_body()
+        };
         let ended = || PeerError::Broken("this node is stopping".to_owned());
         Box::pin(async move { thread.run(call).await.unwrap_or_else(|| Err(ended())) })
     }
@@ -108,29 +110,37 @@ async fn refuses_connections(resolver: &Resolver, to: &NodeUrl) -> bool {
     refused > 0
 }
 
-pub(super) fn request(Message { rpc, body, trace }: Message) -> HttpRequest {
-    let mut headers = HeaderMap::new();
-    if let Some(Ok(trace)) = trace.map(|trace| trace.header().parse()) {
-        headers.insert(TRACEPARENT, trace);
+impl From<Message> for HttpRequest {
+    fn from(Message { rpc, body, trace }: Message) -> Self {
+        let mut headers = HeaderMap::new();
+        if let Some(Ok(trace)) = trace.map(|trace| trace.header().parse()) {
+            headers.insert(TRACEPARENT, trace);
+        }
+        Self { method: Method::POST, path_and_query: rpc.path().to_owned(), headers, body }
     }
-    HttpRequest { method: Method::POST, path_and_query: rpc.path().to_owned(), headers, body }
 }
 
 /// How much of a peer's error is kept. Nodes that wait for each other quote each other's errors,
 /// which would otherwise grow with every attempt.
 const QUOTE_MAX_CHARS: usize = 1000;
 
-/// The body of a success, or the refusal that the response describes.
-fn body(HttpResponse { status, body, .. }: HttpResponse) -> Result<Bytes, PeerError> {
-    if (200..300).contains(&status) {
-        return Ok(body);
+impl HttpResponse {
+    /// The body of a successful response to a [`Message`].
+    ///
+    /// # Errors
+    /// [`PeerError::Refused`], with the problem that the response describes.
+    pub fn into_body(self) -> Result<Bytes, PeerError> {
+        if (200..300).contains(&self.status) {
+            return Ok(self.body);
+        }
+        // A server that is no node sends no problem. Its status is still worth reporting.
+        let problem: serde_json::Value = serde_json::from_slice(&self.body).unwrap_or_default();
+        let text = |name: &str| -> String {
+            let text = problem.get(name).and_then(|v| v.as_str()).unwrap_or_default();
+            text.chars().take(QUOTE_MAX_CHARS).collect()
+        };
+        Err(PeerError::Refused { status: self.status, code: text("code"), detail: text("detail") })
     }
-    let problem: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
-    let text = |name: &str| -> String {
-        let text = problem.get(name).and_then(|v| v.as_str()).unwrap_or_default();
-        text.chars().take(QUOTE_MAX_CHARS).collect()
-    };
-    Err(PeerError::Refused { status, code: text("code"), detail: text("detail") })
 }
 
 #[cfg(test)]
@@ -149,7 +159,9 @@ mod tests {
         let problem = serde_json::json!({"detail": "ñ".repeat(100_000)}).to_string();
         let response =
             HttpResponse { status: 503, headers: HeaderMap::new(), body: problem.into() };
-        let Err(PeerError::Refused { detail, .. }) = body(response) else { panic!("not refused") };
+        let Err(PeerError::Refused { detail, .. }) = response.into_body() else {
+            panic!("not refused")
+        };
         assert_eq!(detail, "ñ".repeat(QUOTE_MAX_CHARS));
     }
 

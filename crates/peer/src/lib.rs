@@ -22,7 +22,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bitacora_telemetry::TraceContext;
-use bitacora_types::{NodeUrl, RaftId};
+use bitacora_types::{NodeUrl, RaftId, VALUE_MAX_BYTES};
 use bytes::Bytes;
 
 pub use self::pool::{HttpRequest, HttpResponse};
@@ -30,6 +30,12 @@ pub use self::pool::{HttpRequest, HttpResponse};
 /// The largest message. Not an option: followers must accept everything that their leader has
 /// accepted.
 pub const MESSAGE_MAX_BYTES: u64 = 128 << 20;
+/// The largest response to a message. The response to [`Rpc::Records`] may end with a value of any
+/// allowed length.
+pub const RESPONSE_MAX_BYTES: usize = VALUE_MAX_BYTES + (1 << 20);
+/// The largest response to a forwarded request. A change can have two values of 1.5 MiB, and JSON
+/// needs up to six bytes for each of theirs.
+pub const FORWARDED_RESPONSE_MAX_BYTES: usize = 32 << 20;
 
 /// The reason why two nodes cannot speak with each other.
 pub const SECRET_MISMATCH_MESSAGE: &str =

@@ -10,16 +10,17 @@ use bitacora_faults::{MessageDirection, PeerRef};
 use bitacora_security::keyring::Keyring;
 use bitacora_types::NodeUrl;
 
-use super::client::request;
 use super::fault_injection::LinkFaults;
 use super::pool::{Limits, Pool};
 use super::resolver::Resolver;
-use super::{BoxFuture, HttpRequest, HttpResponse, Message, PeerError, Rpc, with_timeout};
+use super::{
+    BoxFuture, FORWARDED_RESPONSE_MAX_BYTES, HttpRequest, HttpResponse, Message, PeerError, Rpc,
+    with_timeout,
+};
 
 const LIMITS: Limits = Limits {
     connect_timeout: Duration::from_millis(500),
-    // A change can have two values of 1.5 MiB, and JSON needs up to six bytes for each of theirs.
-    response_max_bytes: 32 << 20,
+    response_max_bytes: FORWARDED_RESPONSE_MAX_BYTES,
     // Without this limit, the client gives up, but the kernel keeps the request and delivers it
     // when the network works again. The limit does not help if the leader's process is suspended:
     // the leader's kernel accepts the request, and the leader processes it later.
@@ -107,7 +108,7 @@ impl Proxy {
         timeout: Duration,
     ) -> Result<(), PeerError> {
         let body = format!("{:bytes$}", r#"{"type":"hello"}"#).into();
-        self.send(node, request(Message::new(Rpc::Control, body)), timeout).await.map(drop)
+        self.send(node, Message::new(Rpc::Control, body).into(), timeout).await.map(drop)
     }
 
     /// Like [`Proxy::send`], but bypasses fault injection.

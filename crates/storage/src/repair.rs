@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bitacora_os::lock;
 use bitacora_state::{HistoryItem, LargeValue, StateView};
-use bitacora_types::Index;
+use bitacora_types::{Index, VALUE_MAX_BYTES};
 use bytes::Bytes;
 use itertools::Itertools;
 use prost::Message;
@@ -21,8 +21,9 @@ use crate::records::{decode_value, encode_value, write_history};
 use crate::table::{Table, TableWriter, numbered_key};
 use crate::version::{TableSet, find};
 
-/// A request has at most this many numbers, and a response ends after this many bytes.
+/// A request has at most this many numbers.
 const REQUEST_NUMBERS_MAX: usize = 1024;
+/// A response ends with the record that reaches this many bytes.
 const RESPONSE_BYTES: usize = 512 << 10;
 
 /// Asks another node for values or changes.
@@ -47,6 +48,12 @@ pub struct RecordsResponse {
     /// The index after the last entry that the node has applied.
     #[prost(uint64, tag = "3")]
     pub next_index: u64,
+}
+
+impl RecordsResponse {
+    /// The largest encoded response: the last record may be the largest value. The rest allows for
+    /// its content type and for the lengths of all records.
+    pub const MAX_BYTES: usize = RESPONSE_BYTES + VALUE_MAX_BYTES + 8 * REQUEST_NUMBERS_MAX;
 }
 
 fn checksum(request: &RecordsRequest, records: &[Bytes]) -> u32 {
