@@ -71,6 +71,7 @@ fn config_toml(config: &Config) -> String {
             OPTIONS.iter().any(|it| it.name == name && matches!(it.kind, OptionKind::Time(..)));
         file += &as_file(&[(name, format!("{number}{}", if is_time { "ms" } else { "" }))]);
     }
+    writeln!(file, "preferred_leader = {}", config.is_preferred_leader).unwrap();
     writeln!(file, "enable_faults = {}", config.enable_faults).unwrap();
     file
 }

@@ -450,9 +450,9 @@ def test_subchart_with_one_replica_takes_any_release_name(render_subchart, relea
 
 
 def test_chart_takes_the_options_of_a_node_and_refuses_mistakes(render_subchart):
-    fixed = {
-        f"BITACORA_{one}" for one in ["NODE_ID", "LISTEN", "ADVERTISE", "PEERS", "JOIN", "DATA_DIR"]
-    }
+    # These would have to differ between the pods.
+    names = ["NODE_ID", "LISTEN", "ADVERTISE", "PEERS", "JOIN", "DATA_DIR", "PREFERRED_LEADER"]
+    fixed = {f"BITACORA_{name}" for name in names}
     rendered = render_subchart("app", options=dict.fromkeys(options() - fixed, "x"))
     assert rendered.returncode == 0, f"add new options to values.schema.json: {rendered.stderr}"
     for word, values in {

@@ -55,6 +55,9 @@ pub(super) fn collect_settings(environment: &BTreeMap<String, String>, raw: &mut
         raw.set("data_dir", "environment NODE_ID", format!("{DEFAULT_DATA_DIR}/{name}"));
     }
     legacy.parse_bootstrap(raw);
+    if raw.legacy_is_leader == Some(true) {
+        raw.set("preferred_leader", "environment ES_LIDER", "true");
+    }
     if raw.legacy_is_leader.is_some() {
         // People read these lines, also through a pipe.
         raw.set("log_format", "environment ES_LIDER", "text");

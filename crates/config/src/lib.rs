@@ -43,7 +43,7 @@ pub struct Config {
     /// of `/escribir` on disk before it is acknowledged, not counting the leader. Never less than a
     /// majority requires.
     pub legacy_min_acks: Option<u32>,
-    /// `ES_LIDER=1`: this node requests leadership when it returns.
+    /// `preferred_leader`: this node requests leadership when it returns.
     pub is_preferred_leader: bool,
     /// `ARCHIVO_LOG`: a text file with one line for each write.
     pub journal: Option<PathBuf>,

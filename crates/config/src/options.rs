@@ -115,6 +115,7 @@ pub struct ConfigDraft {
     pub peers: Vec<Peer>,
     pub join: Option<Vec<NodeUrl>>,
     pub join_as: JoinAs,
+    pub is_preferred_leader: bool,
     pub data_dir: Option<PathBuf>,
     pub timing: TimingConfig,
     pub log: LogConfig,
@@ -175,6 +176,10 @@ pub const OPTIONS: &[OptionSpec] = &[
     row("join_as", "\"voter\"", "voter|learner", Text(set_join_as),
         "Role of a node that joins. A voter votes as soon as it has caught up. A learner receives \
          the log but does not vote until bitacora cluster promote."),
+    row("preferred_leader", "false", "true|false",
+        Switch(|draft, on| draft.is_preferred_leader = on),
+        "This node requests leadership when it has caught up: once after each start, and after it \
+         has had no leader for longer than an election timeout. Set it on one node only."),
     row("data_dir", "\"bitacora-data\"", "DIRECTORY", Text(set_data_dir),
         "Directory for all data of this node. Every node needs its own directory. All of it must \
          be on one file system."),

@@ -75,7 +75,7 @@ pub(super) fn build_config(raw: RawSettings) -> Result<Config, ConfigError> {
             journal: raw
                 .journal
                 .or(raw.legacy_is_leader.map(|_| format!("registro_{}.log", node.name).into())),
-            is_preferred_leader: raw.legacy_is_leader == Some(true),
+            is_preferred_leader: draft.is_preferred_leader,
             node,
             timing: draft.timing,
             log: draft.log,

@@ -54,7 +54,8 @@ pub async fn up(args: UpArgs) -> Result<Exit, CliError> {
     let mut stop = stop_signal().await;
     let restart_args = std::env::args_os().skip(1).map(|word| shell_quote(&word.to_string_lossy()));
     let restart_args = restart_args.collect::<Vec<_>>().join(" ");
-    let plan = ClusterPlan::load_or_create(&args.data_dir, args.shape, args.serve)?;
+    let plan = ClusterPlan::load_or_create(&args.data_dir, args.shape, args.serve)?
+        .with_first_node_as_leader();
     warn_ignored_variables();
     check_ports_free(&plan).await?;
     let supervisor = Supervisor::start(&plan, true)?;

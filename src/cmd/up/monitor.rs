@@ -14,7 +14,8 @@ const LEADERLESS_ROUNDS: u32 = 5;
 /// After this many rounds in which a node waits for the same thing, `up` reports it. A normal start
 /// is shorter.
 const WAITING_ROUNDS: u32 = 15;
-/// After this many rounds with a leader, the cluster counts as ready even if a node is missing.
+/// After this many rounds with a leader, the cluster counts as ready even if a node is missing, or
+/// the first node does not lead.
 const READY_ROUNDS: u32 = 25;
 /// A start may take this many rounds before `up` reports that there is no majority.
 const NO_QUORUM_ROUNDS: u32 = 25;
@@ -172,9 +173,17 @@ impl ClusterView {
             (false, false) => self.minority_rounds.saturating_add(1),
         };
         let waited = next.has_majority() && next.rounds_with_leader >= READY_ROUNDS;
-        next.ready |=
-            next.rounds_with_leader > 0 && (next.up_count() == next.nodes.len() || waited);
+        let is_complete = next.up_count() == next.nodes.len() && next.is_first_node_leader();
+        next.ready |= next.rounds_with_leader > 0 && (is_complete || waited);
         next
+    }
+
+    /// The first node is the preferred leader. After a start, another one may lead for a moment.
+    fn is_first_node_leader(&self) -> bool {
+        match (self.nodes.first(), &self.leader) {
+            (Some(first), Some(leader)) => first.name == leader.node,
+            _ => false,
+        }
     }
 
     fn observe_leader(&mut self, leader: Option<&Heartbeat>) {
@@ -436,6 +445,26 @@ mod tests {
             harness.round(&two),
             [up(1), "2 of 3 nodes are up: a majority".into(), leads(0, 2)]
         );
+    }
+
+    #[test]
+    fn a_resumed_cluster_is_ready_when_the_first_node_leads_or_after_a_while() {
+        let led_by_second = [
+            responding(0, "follower", 1, 10),
+            responding(1, "leader", 1, 10),
+            responding(2, "follower", 1, 10),
+        ];
+        let mut harness = Harness::new();
+        assert_eq!(harness.round(&led_by_second), [up(0), up(1), up(2), leads(1, 1)]);
+        let mut waiting = Harness { view: harness.view.clone() };
+        assert_eq!(waiting.rounds(READY_ROUNDS, &led_by_second), [READY]);
+
+        let led_by_first = [
+            responding(0, "leader", 2, 11),
+            responding(1, "follower", 2, 11),
+            responding(2, "follower", 2, 11),
+        ];
+        assert_eq!(harness.round(&led_by_first), [leads(0, 2), READY.to_owned()]);
     }
 
     #[test]

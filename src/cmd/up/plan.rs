@@ -20,7 +20,7 @@ const TOPOLOGY_FILE: &str = "up.json";
 const DEFAULT_NODES: u16 = 3;
 const DEFAULT_BASE_PORT: u16 = 5000;
 /// The options that `up` manages. Its nodes need no secret, because only this machine reaches them.
-const MANAGED_OPTIONS: [&str; 13] = [
+const MANAGED_OPTIONS: [&str; 14] = [
     "node_id",
     "listen",
     "etcd_listen",
@@ -29,6 +29,7 @@ const MANAGED_OPTIONS: [&str; 13] = [
     "peers",
     "join",
     "join_as",
+    "preferred_leader",
     "data_dir",
     "cluster_secret_file",
     "insecure",
@@ -95,6 +96,7 @@ pub struct PlannedNode {
     /// The address on which it listens.
     pub listen: SocketAddr,
     pub url: NodeUrl,
+    pub is_preferred_leader: bool,
 }
 
 /// The nodes to run.
@@ -143,6 +145,16 @@ impl ClusterPlan {
         Ok(Self { dir: dir.to_owned(), nodes, extra_args, resumes: saved.is_some() })
     }
 
+    /// Makes the first node lead whenever it runs, so that commands for the leader's port work
+    /// after each start.
+    #[must_use]
+    pub fn with_first_node_as_leader(mut self) -> Self {
+        if let Some(first) = self.nodes.first_mut() {
+            first.is_preferred_leader = true;
+        }
+        self
+    }
+
     /// The arguments for the process of one node. That process exits when `parent` exits.
     pub fn node_arguments(&self, node: &PlannedNode, parent: u32) -> Vec<OsString> {
         let peers: Vec<String> =
@@ -160,6 +172,9 @@ impl ClusterPlan {
             "--exit-with-parent".into(),
             parent.to_string().into(),
         ];
+        if node.is_preferred_leader {
+            arguments.push("--preferred-leader=true".into());
+        }
         arguments.extend(self.extra_args.iter().map(OsString::from));
         arguments
     }
@@ -194,7 +209,8 @@ fn plan_nodes(topology: Topology) -> Result<Vec<PlannedNode>, CliError> {
         let url = format!("http://{listen}").parse();
         let url = url
             .map_err(|error: bitacora_types::ValidationError| CliError::Usage(error.to_string()))?;
-        Ok(PlannedNode { name: format!("node{}", number.saturating_add(1)), listen, url })
+        let name = format!("node{}", number.saturating_add(1));
+        Ok(PlannedNode { name, listen, url, is_preferred_leader: false })
     };
     ports.enumerate().map(node).collect()
 }

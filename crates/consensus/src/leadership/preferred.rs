@@ -1,4 +1,4 @@
-//! The preferred leader (`ES_LIDER=1`) requests leadership when it returns: after its start, and
+//! The node with `preferred_leader` requests leadership when it returns: after its start, and
 //! after it was without a leader for longer than an election timeout.
 //!
 //! # Invariants
