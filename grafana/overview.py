@@ -232,7 +232,7 @@ def summary(dashboard):
         "Failed writes",
         "Fraction of writes in the last 5 minutes that failed because of the cluster: no leader, no "
         "majority, overload or timeout. Invalid requests and failed preconditions do not count.",
-        [Query('cluster:bitacora_write_errors:ratio_rate5m{cluster="$cluster"}')],
+        [Query('cluster:bitacora_write_errors:ratio_rate5m{cluster="$cluster"} >= 0')],
         "percentunit",
         w=4,
         h=5,

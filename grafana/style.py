@@ -23,7 +23,7 @@ NODE = CLUSTER + ',instance=~"$instance"'
 PEER = CLUSTER + ',peer=~"$instance"'
 
 # Selects the values of the current leader. An old leader that is partitioned may still report values.
-_ON_LEADER = 'and on (cluster, job, instance) instance:bitacora_leads:bool{cluster="$cluster"}'
+_ON_LEADER = 'and on (cluster, job, instance) instance:bitacora_leads:bool{cluster="$cluster"} == 1'
 
 RATE = "$__rate_interval"
 
@@ -645,13 +645,14 @@ def _annotations():
             f',severity{critical}"critical"}})'
         )
 
-    def annotation(name, colour, expr, title, **kwargs):
+    def annotation(name, colour, expr, title, enable=False, **kwargs):
         return {
             "name": name,
             "datasource": PROMETHEUS,
-            "enable": True,
-            # Switches for them would take a row of the first screen.
-            "hide": True,
+            # All of them together would hide the small graphs.
+            "enable": enable,
+            # Above the panels, the switches would take a row of the first screen.
+            "placement": "inControlsMenu",
             "iconColor": colour,
             "expr": expr,
             "titleFormat": title,
@@ -675,6 +676,7 @@ def _annotations():
             "green",
             f"bitacora_raft_leader_start_timestamp_seconds{{{CLUSTER}}} * 1000 > 0",
             "{{instance}} elected",
+            enable=True,
             useValueForTime=True,
         ),
         annotation(

@@ -2,17 +2,18 @@
 # The service `ready` of docker-compose.yml: prints what to do next.
 trap 'exit 0' TERM INT
 
-# A rate shows only the writes after the first scrape. The first backup is the last thing that a new
-# cluster logs.
-query='instance:bitacora_leads:bool and on () count(up{job="bitacora"} == 1) == 3
-    and on () max(bitacora_backup_timestamp_seconds) > 0'
+# A rate shows only the writes after the first scrape, and samples from before a restart say nothing
+# about these nodes. The first backup is the last thing that a new cluster logs.
+query="instance:bitacora_leads:bool == 1
+    and timestamp(instance:bitacora_leads:bool) > $(date +%s)
+    and on () count(up{job=\"bitacora\"} == 1 and timestamp(up) > $(date +%s)) == 3
+    and on () max(bitacora_backup_timestamp_seconds) > 0"
 status="Prometheus does not see three nodes, a leader and a backup: run bitacora doctor in a node."
 for _ in $(seq 45); do
     leader=$(promtool query instant http://prometheus:9090 "$query" | grep -o 'node[0-9]')
-    if [ -n "$leader" ]; then
-        status="bitacora is ready, and $leader is the leader."
-        break
-    fi
+    [ -z "$leader" ] || status="bitacora is ready, and $leader is the leader."
+    # Another node may lead for a moment, until the preferred leader has caught up.
+    [ "$leader" != node1 ] || break
     sleep 1
 done
 

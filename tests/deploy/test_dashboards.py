@@ -82,9 +82,10 @@ def test_dashboard_has_metadata_variables_and_links(dashboard):
     assert all(one["refresh"] == 2 for one in variables.values() if one["type"] == "query"), (
         "a variable does not reload when the time changes"
     )
-    assert len([one for one in dashboard["annotations"]["list"] if "expr" in one]) >= 3, (
-        "needs annotations for leader changes, restarts and alerts"
-    )
+    annotations = [one for one in dashboard["annotations"]["list"] if "expr" in one]
+    assert len(annotations) >= 3, "needs annotations for leader changes, restarts and alerts"
+    assert [one["name"] for one in annotations if one["enable"]] == ["New leader"]
+    assert not any(one.get("hide") for one in annotations), "an annotation has no switch"
     menu = [link for link in dashboard["links"] if link["type"] == "dashboards"]
     assert menu and menu[0]["asDropdown"] and menu[0]["keepTime"] and menu[0]["includeVars"], (
         "needs a menu of the other dashboards that keeps time and variables"

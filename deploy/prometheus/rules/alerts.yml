@@ -91,7 +91,7 @@ groups:
 
       - alert: BitacoraTwoLeadersInOneTerm
         expr: |
-          count by (cluster, job) (instance:bitacora_leads:bool) > 1
+          sum by (cluster, job) (instance:bitacora_leads:bool) > 1
         for: 15s
         labels:
           severity: critical
@@ -126,26 +126,29 @@ groups:
           description: "Only a bare quorum of the voters is up to date. First postpone all restarts and rollouts. Then find the follower that is down or behind."
           runbook: docs/runbooks/BitacoraNoFaultTolerance.md
 
-      # A rolling restart causes at most one leader change per node.
+      # A rolling restart causes at most one leader change per node. Each restart of a preferred leader
+      # causes two.
       - alert: BitacoraFrequentLeaderChanges
         expr: |
           max by (cluster, job) (increase(bitacora_raft_leader_changes_total{job="bitacora"}[15m]))
             >= on (cluster, job) clamp_min(max by (cluster, job) (bitacora_cluster_members{job="bitacora",role="voter"}) + 1, 4)
+              + 2 * cluster:bitacora_restarts:max15m
         for: 0s
         labels:
           severity: warning
         annotations:
-          summary: "Cluster {{ $labels.cluster }} had {{ $value | humanize }} leader changes in 15 minutes."
+          summary: "Cluster {{ $labels.cluster }} had {{ $value | printf \"%.0f\" }} leader changes in 15 minutes."
           description: "Writes block during each change, for up to about 2 seconds. First check the missed heartbeats, then the fsync latency, then the timer delays of the nodes."
           runbook: docs/runbooks/BitacoraFrequentLeaderChanges.md
 
-      # A starting node reports term 0 until it has read its term from the disk.
+      # A starting node reports term 0 until it has read its term from the disk. A restart of all
+      # nodes takes up to four terms.
       - alert: BitacoraFrequentLeaderChanges
         expr: |
           max by (cluster, job) (
             delta(bitacora_raft_term{job="bitacora"}[10m])
               and min_over_time(bitacora_raft_term{job="bitacora"}[10m]) > 0
-          ) > 10
+          ) > 10 + 4 * cluster:bitacora_restarts:max15m
         for: 30s
         labels:
           severity: critical
@@ -161,8 +164,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} started {{ $value }} times in 15 minutes."
-          description: "The process is probably crash looping. First read the last error in the node's log."
+          summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} restarted {{ $value }} times in 15 minutes."
+          description: "Unless you restarted it, the process is crash looping. First read the last error in the node's log."
           runbook: docs/runbooks/BitacoraNodeRestarting.md
 
   - name: bitacora-replication
@@ -174,7 +177,7 @@ groups:
         expr: |
           instance_peer:bitacora_heartbeat_misses:ratio_rate5m > 0.05
             and instance_peer:bitacora_heartbeat_misses:ratio_rate1m > 0.05
-            and on (cluster, job, instance) instance:bitacora_leads:bool
+            and on (cluster, job, instance) instance:bitacora_leads:bool == 1
           or
           instance:bitacora_leader_heartbeat_misses:ratio_rate5m > 0.05
             and instance:bitacora_leader_heartbeat_misses:ratio_rate1m > 0.05
@@ -189,7 +192,7 @@ groups:
       - alert: BitacoraFollowerLagging
         expr: |
           bitacora_replication_lag_seconds{job="bitacora"} > 10
-            and on (cluster, job, instance) instance:bitacora_leads:bool
+            and on (cluster, job, instance) instance:bitacora_leads:bool == 1
         for: 2m
         labels:
           severity: warning
@@ -207,7 +210,7 @@ groups:
             and on (cluster, job, instance, peer) bitacora_replication_lag_entries{job="bitacora"} > 0
             unless on (cluster, job, instance, peer) changes(bitacora_replication_snapshot_received_bytes{job="bitacora"}[2m])
               + changes(bitacora_replication_snapshot_decoded_bytes{job="bitacora"}[2m]) > 0
-            and on (cluster, job, instance) instance:bitacora_leads:bool
+            and on (cluster, job, instance) instance:bitacora_leads:bool == 1
         for: 2m
         labels:
           severity: warning
@@ -219,7 +222,7 @@ groups:
       - alert: BitacoraReplicationAckSlow
         expr: |
           instance_peer:bitacora_replication_ack_duration_seconds:p99_5m > 0.15
-            and on (cluster, job, instance) instance:bitacora_leads:bool
+            and on (cluster, job, instance) instance:bitacora_leads:bool == 1
         for: 10m
         labels:
           severity: warning

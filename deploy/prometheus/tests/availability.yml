@@ -72,7 +72,7 @@ tests:
       - {eval_time: 5m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
       - {eval_time: 44m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
       - eval_time: 44m
-        expr: instance:bitacora_leads:bool
+        expr: instance:bitacora_leads:bool == 1
         exp_samples: [{labels: 'instance:bitacora_leads:bool{job="bitacora",cluster="c",instance="node1"}', value: 1}]
       - eval_time: 44m
         expr: cluster:bitacora_spare_voters:count
@@ -357,11 +357,45 @@ tests:
     promql_expr_test:
       - {eval_time: 18m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
       - eval_time: 18m
-        expr: instance:bitacora_leads:bool
+        expr: instance:bitacora_leads:bool == 1
         exp_samples: [{labels: 'instance:bitacora_leads:bool{job="bitacora",cluster="c",instance="node2"}', value: 1}]
       - eval_time: 18m
         expr: cluster:bitacora_voters_in_sync:count
         exp_samples: [{labels: 'cluster:bitacora_voters_in_sync:count{job="bitacora",cluster="c"}', value: 3}]
+
+  # Series that end without a stale marker are what a restart of Prometheus leaves behind.
+  - name: a former leader is overwritten with 0, and a leader that is down does not count
+    interval: 15s
+    input_series:
+      - {series: 'up{job="bitacora",cluster="c",instance="node1"}', values: 1x16}
+      - {series: 'up{job="bitacora",cluster="c",instance="node2"}', values: 1x8 0x7}
+      - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x3 0x12}
+      - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node2"}', values: 0x3 1x4}
+      - {series: 'bitacora_raft_has_leader{job="bitacora",cluster="c",instance="node2"}', values: 1x8}
+      - {series: 'bitacora_raft_term{job="bitacora",cluster="c",instance="node1"}', values: 1x3 2x12}
+      - {series: 'bitacora_raft_term{job="bitacora",cluster="c",instance="node2"}', values: 1x3 2x4}
+      - {series: 'bitacora_cluster_quorum_size{job="bitacora",cluster="c",instance="node1"}', values: 2x16}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node1"}', values: 2x16}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node2"}', values: 2x8}
+    promql_expr_test:
+      - eval_time: 2m
+        expr: max by (instance) (instance:bitacora_leads:bool)
+        exp_samples: [{labels: '{instance="node1"}', value: 0}, {labels: '{instance="node2"}', value: 1}]
+      - eval_time: 3m
+        expr: max by (instance) (instance:bitacora_leads:bool)
+        exp_samples: [{labels: '{instance="node1"}', value: 0}, {labels: '{instance="node2"}', value: 0}]
+      - eval_time: 3m
+        expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
+        exp_samples: [{labels: '{alertname="BitacoraNoQuorum",severity="critical"}', value: 1}]
+
+  - name: the terms of three restarts of all nodes are no endless election
+    interval: 15s
+    input_series:
+      - {series: 'up{job="bitacora",cluster="c",instance="node1"}', values: 1x40}
+      - {series: 'bitacora_raft_term{job="bitacora",cluster="c",instance="node1"}', values: 1x7 5x7 9x7 13x16}
+      - {series: 'process_start_time_seconds{job="bitacora",cluster="c",instance="node1"}', values: 0x7 120x7 240x7 360x16}
+    promql_expr_test:
+      - {eval_time: 9m, expr: 'ALERTS{severity="critical"}', exp_samples: []}
 
   - name: two leaders in one term
     interval: 15s
@@ -402,6 +436,13 @@ tests:
       - {series: 'bitacora_raft_leader_changes_total{job="bitacora",cluster="rolling-five",instance="node1"}', values: 1x6 2x6 3x6 4x6 5x6 6x60}
       - {series: 'bitacora_cluster_members{job="bitacora",cluster="one",instance="node1",role="voter"}', values: 1x100}
       - {series: 'bitacora_raft_leader_changes_total{job="bitacora",cluster="one",instance="node1"}', values: 1x10 2x10 3x10 4x60}
+      - {series: 'bitacora_cluster_members{job="bitacora",cluster="preferred",instance="node2",role="voter"}', values: 3x100}
+      - {series: 'bitacora_raft_leader_changes_total{job="bitacora",cluster="preferred",instance="node2"}', values: 1x10 3x10 5x70}
+      - {series: 'process_start_time_seconds{job="bitacora",cluster="preferred",instance="node1"}', values: 0x10 165x10 330x70}
+      - {series: 'process_start_time_seconds{job="bitacora",cluster="rolling",instance="node1"}', values: 0x100}
+      - {series: 'process_start_time_seconds{job="bitacora",cluster="rolling-five",instance="node1"}', values: 0x100}
+      - {series: 'process_start_time_seconds{job="bitacora",cluster="one",instance="node1"}', values: 0x100}
+      - {series: 'process_start_time_seconds{job="bitacora",cluster="flapping",instance="node1"}', values: 0x100}
       - {series: 'bitacora_cluster_members{job="bitacora",cluster="flapping",instance="node1",role="voter"}', values: 3x100}
       - {series: 'bitacora_raft_leader_changes_total{job="bitacora",cluster="flapping",instance="node1"}', values: 1x10 2x10 3x10 4x10 5x50}
     promql_expr_test:
@@ -415,6 +456,10 @@ tests:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
       - {series: 'bitacora_raft_term{job="bitacora",cluster="storm",instance="node1"}', values: 5x40 6+1x20}
       - {series: 'bitacora_raft_term{job="bitacora",cluster="calm",instance="node1"}', values: 5x40 6x5 7x5 8x10}
+      # A restart just before the storm does not hide it.
+      - {series: 'process_start_time_seconds{job="bitacora",cluster="storm",instance="node1"}', values: 0x39 600x60}
+      - {series: 'process_start_time_seconds{job="bitacora",cluster="calm",instance="node1"}', values: 0x100}
+      - {series: 'process_start_time_seconds{job="bitacora",cluster="old",instance="node1"}', values: 0x40 615x60}
       # A starting node does not know its term yet.
       - {series: 'bitacora_raft_term{job="bitacora",cluster="old",instance="node1"}', values: 900x40 stale 0x1 900x60}
     promql_expr_test:

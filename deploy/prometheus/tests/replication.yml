@@ -188,7 +188,7 @@ tests:
       - eval_time: 20m
         expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="BitacoraReplicationAckSlow",severity="warning",instance="node1",peer="node3"}', value: 1}]
-      - {eval_time: 20m, expr: 'count(instance_peer:bitacora_replication_ack_duration_seconds:p99_5m)', exp_samples: [{labels: '{}', value: 2}]}
+      - {eval_time: 20m, expr: 'count(instance_peer:bitacora_replication_ack_duration_seconds:p99_5m >= 0)', exp_samples: [{labels: '{}', value: 2}]}
 
   - name: misaddressed peer messages alert; malformed requests do not
     interval: 15s

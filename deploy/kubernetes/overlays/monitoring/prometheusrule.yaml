@@ -12,39 +12,44 @@ spec:
   groups:
     - name: bitacora-cluster
       rules:
-        # The current leader. An old leader that is partitioned may still report that it is the
-        # leader, but in an older term. So only the leader with the highest term counts. Two leaders
-        # in one term are a bug.
-        - record: instance:bitacora_leads:bool
+        # The term of each node that reports that it leads; 0 for all other nodes.
+        - record: instance:bitacora_leader_term:max
           expr: |
-            bitacora_raft_is_leader{job="bitacora"} == 1
-              and on (cluster, job, instance)
             (
               bitacora_raft_term{job="bitacora"}
-                == on (cluster, job) group_left ()
-              max by (cluster, job) (
-                bitacora_raft_term{job="bitacora"}
-                  and on (cluster, job, instance) bitacora_raft_is_leader{job="bitacora"} == 1
-              )
+                and on (cluster, job, instance) bitacora_raft_is_leader{job="bitacora"} == 1
+                unless on (cluster, job, instance) up{job="bitacora"} == 0
             )
+            or on (cluster, job, instance) up{job="bitacora"} * 0
+
+        # 1 for the current leader, 0 for all other nodes. An old leader that is partitioned may still
+        # report that it is the leader, but in an older term. So only the leader with the highest term
+        # counts. Two leaders in one term are a bug.
+        - record: instance:bitacora_leads:bool
+          expr: |
+            instance:bitacora_leader_term:max
+              == bool on (cluster, job) group_left ()
+            clamp_min(max by (cluster, job) (instance:bitacora_leader_term:max), 1)
 
         # 1 if a node follows a leader with a newer term than every leader that Prometheus can see.
         # Then the cluster has a leader, but Prometheus cannot reach it. Terms are compared because
         # a minority of nodes may still follow an old leader.
         - record: cluster:bitacora_unseen_leader:bool
           expr: |
-            max by (cluster, job) (
-              bitacora_raft_term{job="bitacora"}
-                and on (cluster, job, instance) bitacora_raft_has_leader{job="bitacora"} == 1
-            )
-              > bool on (cluster, job)
             (
               max by (cluster, job) (
                 bitacora_raft_term{job="bitacora"}
-                  and on (cluster, job, instance) bitacora_raft_is_leader{job="bitacora"} == 1
+                  and on (cluster, job, instance) bitacora_raft_has_leader{job="bitacora"} == 1
+                  unless on (cluster, job, instance) up{job="bitacora"} == 0
               )
-              or max by (cluster, job) (bitacora_raft_term{job="bitacora"}) * 0
+              or max by (cluster, job) (instance:bitacora_leader_term:max) * 0
             )
+              > bool max by (cluster, job) (instance:bitacora_leader_term:max)
+
+        # The most restarts of one node in the last 15 minutes. Restarts explain some elections.
+        - record: cluster:bitacora_restarts:max15m
+          expr: |
+            max by (cluster, job) (changes(process_start_time_seconds{job="bitacora"}[15m]))
 
         # The quorum size and the number of voters that the nodes report, or that they last reported
         # within an hour: after an outage, no node may be left that reports them.
@@ -63,7 +68,7 @@ spec:
           expr: |
             max by (cluster, job) (
               bitacora_cluster_voters_healthy{job="bitacora"}
-                and on (cluster, job, instance) instance:bitacora_leads:bool
+                and on (cluster, job, instance) instance:bitacora_leads:bool == 1
             )
             or cluster:bitacora_quorum_size:max * 0
 
@@ -75,42 +80,41 @@ spec:
     - name: bitacora-writes
       rules:
         # The fraction of writes that failed because of the cluster. Invalid requests, failed
-        # preconditions and redirects do not count. No value without writes.
+        # preconditions and redirects do not count. NaN without writes.
         - record: cluster:bitacora_write_errors:ratio_rate5m
           expr: |
             sum by (cluster, job) (rate(bitacora_writes_total{job="bitacora",result=~"no_leader|no_quorum|overloaded|timeout|unknown|internal"}[5m]))
-              / (sum by (cluster, job) (rate(bitacora_writes_total{job="bitacora",result!~"rejected|invalid|not_leader"}[5m])) > 0)
+              / sum by (cluster, job) (rate(bitacora_writes_total{job="bitacora",result!~"rejected|invalid|not_leader"}[5m]))
         - record: cluster:bitacora_write_errors:ratio_rate30m
           expr: |
             sum by (cluster, job) (rate(bitacora_writes_total{job="bitacora",result=~"no_leader|no_quorum|overloaded|timeout|unknown|internal"}[30m]))
-              / (sum by (cluster, job) (rate(bitacora_writes_total{job="bitacora",result!~"rejected|invalid|not_leader"}[30m])) > 0)
+              / sum by (cluster, job) (rate(bitacora_writes_total{job="bitacora",result!~"rejected|invalid|not_leader"}[30m]))
         - record: cluster:bitacora_write_errors:ratio_rate1h
           expr: |
             sum by (cluster, job) (rate(bitacora_writes_total{job="bitacora",result=~"no_leader|no_quorum|overloaded|timeout|unknown|internal"}[1h]))
-              / (sum by (cluster, job) (rate(bitacora_writes_total{job="bitacora",result!~"rejected|invalid|not_leader"}[1h])) > 0)
+              / sum by (cluster, job) (rate(bitacora_writes_total{job="bitacora",result!~"rejected|invalid|not_leader"}[1h]))
         - record: cluster:bitacora_write_errors:ratio_rate6h
           expr: |
             sum by (cluster, job) (rate(bitacora_writes_total{job="bitacora",result=~"no_leader|no_quorum|overloaded|timeout|unknown|internal"}[6h]))
-              / (sum by (cluster, job) (rate(bitacora_writes_total{job="bitacora",result!~"rejected|invalid|not_leader"}[6h])) > 0)
+              / sum by (cluster, job) (rate(bitacora_writes_total{job="bitacora",result!~"rejected|invalid|not_leader"}[6h]))
         - record: cluster:bitacora_write_duration_seconds:p99_5m
           expr: |
-            histogram_quantile(0.99, sum by (cluster, job, le) (rate(bitacora_write_duration_seconds_bucket{job="bitacora"}[5m]))) >= 0
+            histogram_quantile(0.99, sum by (cluster, job, le) (rate(bitacora_write_duration_seconds_bucket{job="bitacora"}[5m])))
 
     - name: bitacora-nodes
       rules:
-        # `>= 0` removes NaN, the quantile of an empty histogram.
         - record: instance_peer:bitacora_replication_ack_duration_seconds:p99_5m
           expr: |
-            histogram_quantile(0.99, sum by (cluster, job, instance, peer, le) (rate(bitacora_replication_ack_duration_seconds_bucket{job="bitacora"}[5m]))) >= 0
+            histogram_quantile(0.99, sum by (cluster, job, instance, peer, le) (rate(bitacora_replication_ack_duration_seconds_bucket{job="bitacora"}[5m])))
         - record: instance_peer:bitacora_heartbeat_misses:ratio_rate5m
           expr: |
             sum by (cluster, job, instance, peer) (rate(bitacora_heartbeat_misses_total{job="bitacora"}[5m]))
-              / (sum by (cluster, job, instance, peer) (rate(bitacora_heartbeats_sent_total{job="bitacora"}[5m])) > 0)
+              / sum by (cluster, job, instance, peer) (rate(bitacora_heartbeats_sent_total{job="bitacora"}[5m]))
         # The same for the last minute: shows whether the misses continue.
         - record: instance_peer:bitacora_heartbeat_misses:ratio_rate1m
           expr: |
             sum by (cluster, job, instance, peer) (rate(bitacora_heartbeat_misses_total{job="bitacora"}[1m]))
-              / (sum by (cluster, job, instance, peer) (rate(bitacora_heartbeats_sent_total{job="bitacora"}[1m])) > 0)
+              / sum by (cluster, job, instance, peer) (rate(bitacora_heartbeats_sent_total{job="bitacora"}[1m]))
         # The fraction of expected heartbeats that a follower did not receive. One is expected in each
         # interval.
         - record: instance:bitacora_leader_heartbeat_misses:ratio_rate5m
@@ -121,10 +125,10 @@ spec:
             rate(bitacora_leader_heartbeat_misses_total{job="bitacora"}[1m]) * bitacora_config_heartbeat_interval_seconds{job="bitacora"}
         - record: instance:bitacora_wal_fsync_duration_seconds:p99_5m
           expr: |
-            histogram_quantile(0.99, sum by (cluster, job, instance, le) (rate(bitacora_wal_fsync_duration_seconds_bucket{job="bitacora"}[5m]))) >= 0
+            histogram_quantile(0.99, sum by (cluster, job, instance, le) (rate(bitacora_wal_fsync_duration_seconds_bucket{job="bitacora"}[5m])))
         - record: instance:bitacora_runtime_loop_lag_seconds:p99_5m
           expr: |
-            histogram_quantile(0.99, sum by (cluster, job, instance, le) (rate(bitacora_runtime_loop_lag_seconds_bucket{job="bitacora"}[5m]))) >= 0
+            histogram_quantile(0.99, sum by (cluster, job, instance, le) (rate(bitacora_runtime_loop_lag_seconds_bucket{job="bitacora"}[5m])))
     - name: bitacora-availability
       rules:
         - alert: BitacoraMemberNotScraped
@@ -209,7 +213,7 @@ spec:
 
         - alert: BitacoraTwoLeadersInOneTerm
           expr: |
-            count by (cluster, job) (instance:bitacora_leads:bool) > 1
+            sum by (cluster, job) (instance:bitacora_leads:bool) > 1
           for: 15s
           labels:
             severity: critical
@@ -244,26 +248,29 @@ spec:
             description: "Only a bare quorum of the voters is up to date. First postpone all restarts and rollouts. Then find the follower that is down or behind."
             runbook: docs/runbooks/BitacoraNoFaultTolerance.md
 
-        # A rolling restart causes at most one leader change per node.
+        # A rolling restart causes at most one leader change per node. Each restart of a preferred leader
+        # causes two.
         - alert: BitacoraFrequentLeaderChanges
           expr: |
             max by (cluster, job) (increase(bitacora_raft_leader_changes_total{job="bitacora"}[15m]))
               >= on (cluster, job) clamp_min(max by (cluster, job) (bitacora_cluster_members{job="bitacora",role="voter"}) + 1, 4)
+                + 2 * cluster:bitacora_restarts:max15m
           for: 0s
           labels:
             severity: warning
           annotations:
-            summary: "Cluster {{ $labels.cluster }} had {{ $value | humanize }} leader changes in 15 minutes."
+            summary: "Cluster {{ $labels.cluster }} had {{ $value | printf \"%.0f\" }} leader changes in 15 minutes."
             description: "Writes block during each change, for up to about 2 seconds. First check the missed heartbeats, then the fsync latency, then the timer delays of the nodes."
             runbook: docs/runbooks/BitacoraFrequentLeaderChanges.md
 
-        # A starting node reports term 0 until it has read its term from the disk.
+        # A starting node reports term 0 until it has read its term from the disk. A restart of all
+        # nodes takes up to four terms.
         - alert: BitacoraFrequentLeaderChanges
           expr: |
             max by (cluster, job) (
               delta(bitacora_raft_term{job="bitacora"}[10m])
                 and min_over_time(bitacora_raft_term{job="bitacora"}[10m]) > 0
-            ) > 10
+            ) > 10 + 4 * cluster:bitacora_restarts:max15m
           for: 30s
           labels:
             severity: critical
@@ -279,8 +286,8 @@ spec:
           labels:
             severity: warning
           annotations:
-            summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} started {{ $value }} times in 15 minutes."
-            description: "The process is probably crash looping. First read the last error in the node's log."
+            summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} restarted {{ $value }} times in 15 minutes."
+            description: "Unless you restarted it, the process is crash looping. First read the last error in the node's log."
             runbook: docs/runbooks/BitacoraNodeRestarting.md
 
     - name: bitacora-replication
@@ -292,7 +299,7 @@ spec:
           expr: |
             instance_peer:bitacora_heartbeat_misses:ratio_rate5m > 0.05
               and instance_peer:bitacora_heartbeat_misses:ratio_rate1m > 0.05
-              and on (cluster, job, instance) instance:bitacora_leads:bool
+              and on (cluster, job, instance) instance:bitacora_leads:bool == 1
             or
             instance:bitacora_leader_heartbeat_misses:ratio_rate5m > 0.05
               and instance:bitacora_leader_heartbeat_misses:ratio_rate1m > 0.05
@@ -307,7 +314,7 @@ spec:
         - alert: BitacoraFollowerLagging
           expr: |
             bitacora_replication_lag_seconds{job="bitacora"} > 10
-              and on (cluster, job, instance) instance:bitacora_leads:bool
+              and on (cluster, job, instance) instance:bitacora_leads:bool == 1
           for: 2m
           labels:
             severity: warning
@@ -325,7 +332,7 @@ spec:
               and on (cluster, job, instance, peer) bitacora_replication_lag_entries{job="bitacora"} > 0
               unless on (cluster, job, instance, peer) changes(bitacora_replication_snapshot_received_bytes{job="bitacora"}[2m])
                 + changes(bitacora_replication_snapshot_decoded_bytes{job="bitacora"}[2m]) > 0
-              and on (cluster, job, instance) instance:bitacora_leads:bool
+              and on (cluster, job, instance) instance:bitacora_leads:bool == 1
           for: 2m
           labels:
             severity: warning
@@ -337,7 +344,7 @@ spec:
         - alert: BitacoraReplicationAckSlow
           expr: |
             instance_peer:bitacora_replication_ack_duration_seconds:p99_5m > 0.15
-              and on (cluster, job, instance) instance:bitacora_leads:bool
+              and on (cluster, job, instance) instance:bitacora_leads:bool == 1
           for: 10m
           labels:
             severity: warning
