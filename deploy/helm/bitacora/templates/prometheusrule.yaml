@@ -10,7 +10,8 @@ metadata:
     {{- end }}
 spec:
   groups:
+  {{- $noLinks := "the chart's rules and dashboards are symbolic links, which this checkout lacks: clone with `git -c core.symlinks=true clone`, or in WSL" }}
   {{- range list "rules/recording.yml" "rules/alerts.yml" }}
-  {{- $.Files.Get . | splitList "\ngroups:\n" | last | trimSuffix "\n" | nindent 2 }}
+  {{- $.Files.Get . | required $noLinks | splitList "\ngroups:\n" | last | trimSuffix "\n" | nindent 2 }}
   {{- end }}
 {{- end }}
