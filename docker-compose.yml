@@ -1,11 +1,12 @@
 # Three nodes and their monitoring: `docker compose up`.
 # docs/guides/docker.md lists the services and things to try. All ports are published on 127.0.0.1 only,
 # because no service requires a password. To change a port or the sampling rate, set its variable.
+# If BITACORA_IMAGE names a published image, Compose pulls it and builds nothing.
 # With deploy/compose/secure.yml, the nodes require TLS and tokens from their clients.
 
 x-node: &node
   image: &image "${BITACORA_IMAGE:-bitacora:dev}"
-  # The service `secret` builds the image. No registry has it.
+  # The service `secret` builds or pulls the image.
   pull_policy: never
   depends_on:
     secret: { condition: service_completed_successfully }
@@ -68,12 +69,9 @@ services:
   # Creates the cluster secret unless it exists, and exits. `down -v` deletes it.
   secret:
     image: *image
-    # From the cache, if the source has not changed. An old image would not match the dashboards.
-    pull_policy: build
-    build:
-      context: .
-      args:
-        BITACORA_REVISION: "${BITACORA_REVISION:-unknown}"
+    extends:
+      file: deploy/compose/image.yml
+      service: "image${BITACORA_IMAGE:+-from-registry}"
     command: [ secret, new, --file, /var/lib/bitacora/cluster.secret ]
     read_only: true
     cap_drop: [ ALL ]
@@ -89,6 +87,8 @@ services:
     environment:
       <<: *node-environment
       BITACORA_NODE_ID: node1
+      # So that commands for the leader's port work after each start.
+      BITACORA_PREFERRED_LEADER: "true"
       BITACORA_ADVERTISE_CLIENT: "http://127.0.0.1:${BITACORA_NODE1_PORT:-5000}"
       # For `docker compose exec`: in a container, the published ports do not work.
       BITACORA_URL: 127.0.0.1:5000,node2.peers:5000,node3.peers:5000
@@ -128,6 +128,9 @@ services:
       - --config.file=/etc/prometheus/prometheus.yml
       - --storage.tsdb.path=/prometheus
       - --storage.tsdb.retention.time=24h
+      # A restart marks no series as stale. By default, the dashboard would show an alert from before
+      # the restart for five minutes.
+      - --query.lookback-delta=30s
       - --enable-feature=exemplar-storage
       - --log.level=warn
     mem_limit: 384m

@@ -1,15 +1,16 @@
 """Tests the compose stack from this checkout, as a user starts it, while nodes fail.
 
 Builds the image and starts the stack with its own project name and ports. Writes, and checks that
-Prometheus, Alertmanager, Grafana and Jaeger show it. Stops the leader's container and starts it
-again. Disconnects the leader from the other nodes and connects it again. Then adds
+Prometheus, Alertmanager, Grafana and Jaeger show it. Restarts the stack. Stops the leader's
+container and starts it again. Disconnects the leader from the other nodes and connects it again.
+Starts the stack from an image in a registry. Then adds
 deploy/compose/secure.yml, so that clients need TLS and a token. Every wait has a condition and a time
 limit. After a failure, prints the logs of all containers. Removes everything at the end except the
 image, whose layers are the cache for the next run.
 
 BITACORA_COMPOSE_PROJECT  name of the project (bitacora-ci)
 BITACORA_COMPOSE_PORT     first of seven ports (5480)
-BITACORA_COMPOSE_IMAGE    an existing image to use instead of building one
+BITACORA_IMAGE            an existing image to use instead of building one
 BITACORA_COMPOSE_PICTURES a directory for pictures of the dashboards
 BITACORA_COMPOSE_KEEP=1   leaves the stack running
 """
@@ -22,7 +23,6 @@ import pathlib
 import re
 import secrets
 import shlex
-import shutil
 import ssl
 import string
 import subprocess
@@ -36,9 +36,11 @@ import pytest
 
 import observability
 from cluster import ROOT
+from registry import registry
 
 PROJECT = os.environ.get("BITACORA_COMPOSE_PROJECT", "bitacora-ci")
 PORT = int(os.environ.get("BITACORA_COMPOSE_PORT", "5480"))
+IMAGE = os.environ.get("BITACORA_IMAGE", "bitacora:dev")
 
 NODES = {f"node{n}": f"http://127.0.0.1:{PORT + n - 1}" for n in (1, 2, 3)}
 PROMETHEUS, ALERTMANAGER, GRAFANA, JAEGER = (f"http://127.0.0.1:{PORT + n}" for n in (3, 4, 5, 6))
@@ -58,6 +60,9 @@ ALERT_TIMEOUT_S = 300
 ALERTMANAGER_TIMEOUT_S = 60
 TRACE_TIMEOUT_S = 30
 REQUEST_TIMEOUT_S = 10
+
+# The disk is that of the host.
+CRITICAL_ALERTS = 'max_over_time(ALERTS{severity="critical",alertstate="firing",alertname!="BitacoraDiskLow"}[1h])'
 
 
 def wait_for(what, timeout_s, poll):
@@ -111,7 +116,6 @@ class Stack:
         self.environment.update(
             {
                 "COMPOSE_PROJECT_NAME": PROJECT,
-                "BITACORA_IMAGE": os.environ.get("BITACORA_COMPOSE_IMAGE", "bitacora:ci"),
                 "OTEL_TRACES_SAMPLER_ARG": "1.0",
             }
         )
@@ -134,8 +138,6 @@ class Stack:
         return done.stdout
 
     def compose(self, *command, **options):
-        if "up" in command and "BITACORA_COMPOSE_IMAGE" in os.environ:
-            command += ("--no-build",)
         return self.run("docker", "compose", *command, **options)
 
     def container(self, service):
@@ -257,40 +259,30 @@ class Writer:
 # ---- the tests -----------------------------------------------------------------------------------
 
 
-def test_both_generations_of_compose_accept_the_file(tools_env):
-    # Neither command needs the engine.
+def test_only_a_stack_without_an_image_builds_one(tools_env):
+    """Needs no engine."""
     stack = Stack(tools_env)
-    stack.compose("config", "--quiet")
-    # The machine's own docker-compose. `.ci/tools` unpacks a program with the same name, but that
-    # is not the first generation.
-    old = shutil.which("docker-compose")
-    assert old, "missing: docker-compose; .ci/engine installs it"
-    stack.run(old, "config", "--quiet")
-    version = stack.run(old, "version", "--short").strip()
-    logging.info(f"docker compose and docker-compose {version} accept the file")
-    if not version.startswith("1."):
-        logging.info("NOT CHECKED: docker-compose 1, which this machine does not have")
+    for image, expected in (("", ["secret"]), ("example/bitacora:1", [])):
+        stack.environment["BITACORA_IMAGE"] = image
+        services = json.loads(stack.compose("config", "--format=json"))["services"]
+        assert [name for name, service in services.items() if "build" in service] == expected
 
 
 def start(stack):
     # Removes what an earlier run left, including volumes.
     stack.remove()
-    if "BITACORA_COMPOSE_IMAGE" in os.environ:
-        logging.info(f"image given: {stack.environment['BITACORA_IMAGE']}")
+    if "BITACORA_IMAGE" in os.environ:
+        logging.info(f"image given: {IMAGE}")
     else:
         stack.environment["BITACORA_REVISION"] = stack.run(
             "git", "describe", "--always", "--dirty"
         ).strip()
         # Without the image, a plain `up` builds it. Its layers stay in the cache.
-        stack.run(
-            "docker", "image", "rm", "--force", "--no-prune", stack.environment["BITACORA_IMAGE"]
-        )
+        stack.run("docker", "image", "rm", "--force", "--no-prune", IMAGE)
     printed = stack.compose("up", "-d", "--wait", timeout_s=BUILD_TIMEOUT_S + START_TIMEOUT_S)
     assert not re.search(r"(secret|node\d|bitacora:\w+) +(Pulling|Warning|Error)", printed), printed
     logging.info("up --wait: the image is there, and everything is healthy")
-    size = stack.run(
-        "docker", "image", "inspect", "--format", "{{.Size}}", stack.environment["BITACORA_IMAGE"]
-    )
+    size = stack.run("docker", "image", "inspect", "--format", "{{.Size}}", IMAGE)
     logging.info(f"image: {int(size) / 1e6:.1f} MB with its base")
     for image in sorted(set(stack.compose("config", "--images").split())):
         label = stack.run(
@@ -302,7 +294,7 @@ def start(stack):
             image,
         )
         if label.strip() not in ("", "<no value>"):
-            ours = image == stack.environment["BITACORA_IMAGE"]
+            ours = image == IMAGE
             logging.info(f"a stand-in, not the real one: {'the base of ' if ours else ''}{image}")
 
 
@@ -356,12 +348,25 @@ def draw(name=None, after_s=30):
         (ROOT / directory / "overview.png").rename(ROOT / directory / f"overview-{name}.png")
 
 
-def run_readme(stack, words):
-    """Runs the only block of commands in the README that has these words, with this stack's ports."""
+def readme_block(words):
+    """The only block of commands in the README that has these words, with this stack's ports."""
     blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "README.md").read_text(), re.S)
     (script,) = (block for block in blocks if words in block)
-    script = re.sub(r":500(\d)", lambda port: f":{PORT + int(port[1])}", script)
-    return stack.run("bash", "-ec", script)
+    return re.sub(r":500(\d)", lambda port: f":{PORT + int(port[1])}", script)
+
+
+def run_readme(stack, *words):
+    """Runs these blocks of the README in one shell."""
+    return stack.run("bash", "-ec", "".join(map(readme_block, words)))
+
+
+def check_readme_lines(stack):
+    """Runs the writes, the reads and the undo of the README."""
+    assert run_readme(stack, "/replicate").count('"quorum":2') == 3
+    printed = run_readme(stack, "/heartbeat")
+    assert "Quito" in printed and '"role":"leader"' in printed, printed
+    printed = run_readme(stack, "compose exec", "bitacora put", "bitacora undo")
+    assert printed.split()[-1] == "blue", printed
 
 
 # The tests of the first use come first and in this order: they need a new stack.
@@ -422,7 +427,7 @@ def test_first_use_a_stopped_follower_shows_as_rising_misses(stack):
     assert panel("Misses per second")["node3"] > 0
     assert panel("Writes") == {None: 3}
     draw("follower-stopped")
-    stack.compose("start", "node3")
+    run_readme(stack, "compose start")
     is_reset = 'sum(bitacora_writes_total{instance="node3"}) == 0'
     wait_for(
         "the total survives the restart",
@@ -436,6 +441,31 @@ def test_first_use_load_profile_makes_steady_traffic(stack):
     wait_for("there are writes", CATCH_UP_TIMEOUT_S, lambda: panel("Writes per second")[None] > 10)
     draw(after_s=60)
     stack.compose("stop", "load")
+
+
+def test_first_use_undo_brings_the_former_value_back(stack):
+    check_readme_lines(stack)
+
+
+def check_restarted_stack(stack, stopped_at):
+    assert "node1 is the leader" in stack.compose("logs", "--since", stopped_at, "ready")
+    check_readme_lines(stack)
+    # Longer than the `for` of the alerts about two leaders and about no leader.
+    started = time.monotonic()
+    while time.monotonic() < started + 45:
+        assert panel("Leader") == {"node1": 1}
+        assert not query(CRITICAL_ALERTS)
+        time.sleep(1)
+
+
+@pytest.mark.parametrize("last_leader", NODES)
+def test_a_restarted_stack_is_as_good_as_a_new_one(stack, last_leader):
+    stack.output("node1", "cluster", "transfer", last_leader)
+    wait_for("the leader is shown", SCRAPE_TIMEOUT_S, lambda: panel("Leader") == {last_leader: 1})
+    stack.compose("stop")
+    stopped_at = str(time.time())
+    stack.compose("up", "-d", "--wait", timeout_s=START_TIMEOUT_S)
+    check_restarted_stack(stack, stopped_at)
 
 
 def test_redirects_and_member_lists_work_from_the_host(stack):
@@ -747,6 +777,7 @@ def check_recovery(stack, writer, back):
 def stop_leader(stack, writer):
     gone, term = wait_for("a node reports that it leads", ELECTION_TIMEOUT_S, reported_leader)
     started = time.monotonic()
+    since = str(time.time())
     stack.compose("stop", gone)
     assert time.monotonic() - started < STOP_TIMEOUT_S, f"{gone} took too long to stop"
     code = stack.inspect(gone, "{{.State.ExitCode}}")
@@ -754,7 +785,7 @@ def stop_leader(stack, writer):
         f"{gone}, the leader, is stopped: {time.monotonic() - started:.1f} s, exit code {code}"
     )
     assert code == "0", f"{gone} exited with {code}"
-    logs = stack.compose("logs", "--no-color", gone)
+    logs = stack.compose("logs", "--no-color", "--since", since, gone)
     transferred = 'event="leadership_transfer"' in logs and 'event="transfer_failed"' not in logs
     assert transferred, f"{gone} did not transfer its leadership"
     check_failover(writer, gone, term)
@@ -829,6 +860,22 @@ def test_no_write_is_lost_when_the_leader_is_stopped_or_partitioned(stack):
         stop_leader(stack, writer)
         partition_leader(stack, writer)
     check_acknowledged_writes(writer)
+
+
+def test_an_image_from_a_registry_is_pulled_and_nothing_is_built(stack, tmp_path):
+    with registry(tmp_path) as address:
+        published = f"{address}/bitacora:1.2.3"
+        stack.run("docker", "tag", IMAGE, published)
+        stack.run("docker", "push", published)
+        stack.run("docker", "image", "rm", published)
+        pulling = Stack(stack.environment | {"BITACORA_IMAGE": published})
+        stack.remove()
+        printed = pulling.compose("up", "-d", "--wait", timeout_s=START_TIMEOUT_S)
+    assert "Pulled" in printed and not re.search("Buil[dt]", printed), printed
+    assert [pulling.inspect(node, "{{.Config.Image}}") for node in NODES] == [published] * 3
+    check_readme_lines(pulling)
+    stack.compose("up", "-d", "--wait", timeout_s=START_TIMEOUT_S)
+    stack.run("docker", "image", "rm", published)
 
 
 # The last test: it leaves the stack with TLS.

@@ -3,7 +3,7 @@ key, and reads it from another node, with:
 
 - the wheel and the archive for x86-64, in a Debian with nothing but Python
 - the binaries for x86-64 and arm64, each alone in an empty root, without /proc, /etc and /tmp
-- the image, in Docker
+- the image, in Docker, also from a registry
 - the Debian package, under systemd
 
 The binary for macOS cannot run here. Its wheel, its signature and its minimum macOS are checked.
@@ -28,6 +28,7 @@ from pathlib import Path
 import pytest
 
 from cluster import ROOT, eventually, peers_option
+from registry import registry
 
 # Removed, because a node refuses variables that it does not know.
 ASSETS = Path(os.environ.pop("BITACORA_TEST_ASSETS", ROOT / "target/assets")).resolve()
@@ -304,3 +305,14 @@ def test_image_runs_a_cluster(containers):
     eventually("all containers are healthy", all_healthy, TIMEOUT_S)
     docker("exec", containers[0], "bitacora", "put", "colour", "blue")
     assert docker("exec", containers[2], "bitacora", "get", "colour") == "blue"
+
+
+def test_pushed_image_has_both_architectures(tools_env, tmp_path):
+    run(ROOT / ".ci/engine")
+    with registry(tmp_path) as address:
+        name = f"{address}/bitacora:1.2.3"
+        run(ROOT / "scripts/release/push", ASSETS, name, env=tools_env)
+        for architecture in ("amd64", "arm64"):
+            docker("pull", f"--platform=linux/{architecture}", name)
+            assert docker("image", "inspect", "--format", "{{.Architecture}}", name) == architecture
+            docker("image", "rm", name)

@@ -1,0 +1,14 @@
+# Where the image of the nodes comes from. docker-compose.yml extends one of these services.
+services:
+  # Without BITACORA_IMAGE.
+  image:
+    # From the cache, if the source has not changed. An old image would not match the dashboards.
+    pull_policy: build
+    build:
+      context: ../..
+      args:
+        BITACORA_REVISION: "${BITACORA_REVISION:-unknown}"
+
+  # With BITACORA_IMAGE.
+  image-from-registry:
+    pull_policy: missing
