@@ -7,6 +7,7 @@ _default:
 check:
     cargo fmt --all --check
     cargo clippy --all-targets --locked -- -D warnings
+    cargo clippy --test scenarios --test privileged --locked -- -D warnings
     RUSTDOCFLAGS="-D warnings" cargo doc --no-deps --locked
     cargo test --locked
 
@@ -22,17 +23,21 @@ fix:
 test *ARGS:
     cargo test --locked {{ARGS}}
 
+# Tests faults, limits and bad input on real nodes.
+scenarios *ARGS:
+    cargo test --locked --test scenarios {{ARGS}}
+
 # Tests network failures between real nodes, with namespaces and iptables: 3 minutes. Needs root.
 partitions *ARGS:
-    cargo test --locked --test nodes partitions:: -- --ignored --test-threads=1 --nocapture {{ARGS}}
+    cargo test --locked --test privileged partitions:: -- --test-threads=1 --nocapture {{ARGS}}
 
 # Measures the leader's speed while a follower catches up on 500,000 writes, or from an empty disk.
 catch-up:
-    cargo test --release --locked --test nodes catch_up:: -- --ignored --nocapture
+    cargo test --release --locked --test scenarios catch_up:: -- --ignored --nocapture
 
 # Tests real nodes with power loss, kills, network cuts and bad disks. Needs root.
 torture:
-    cargo test --locked --test nodes torture:: -- --ignored --test-threads=1 --nocapture
+    cargo test --locked --test privileged torture:: -- --test-threads=1 --nocapture
 
 # Checks the Python client and the examples.
 python *ARGS:
@@ -43,11 +48,11 @@ python *ARGS:
 ci:
     .ci/run
 
-# Runs the slow tests, or only some jobs (`--list` names them). Needs root.
+# Runs the nightly set, the set `release`, or some jobs (`--list` names them). Needs root.
 nightly *JOBS:
     .ci/night {{JOBS}}
 
-# Simulates clusters with 240 seeds, or one seed again with `seed=7`. All options: scripts/sim.
+# Simulates clusters from new seeds, or one seed again with `seed=7`. All options: scripts/sim.
 sim *ARGS:
     scripts/sim {{ARGS}}
 
@@ -57,7 +62,7 @@ planted-bugs *ARGS:
 
 # Tests full and failing disks. Needs root, mkfs.ext4, mount and strace.
 disk-full:
-    cargo test --locked --test nodes disk_full:: -- --ignored --test-threads=1
+    cargo test --locked --test privileged disk_full:: -- --test-threads=1
 
 # Fuzzes the parsers. Arguments: seconds per target, then target names. Needs a C++ compiler.
 fuzz *ARGS:

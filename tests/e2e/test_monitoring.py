@@ -62,7 +62,7 @@ EMPTY = {
     "Time without a leader B": "an election is shorter than the time between two scrapes",
     "annotation Critical alert": "the cluster is never degraded for long enough",
     "Heartbeats missed or sent late B": "only if a leader was stalled for some heartbeats and stayed leader",
-    "Tenants over their share A": "nothing is scarce here; tests/nodes/tenants.rs checks the counter",
+    "Tenants over their share A": "nothing is scarce here; tests/scenarios/tenants.rs checks the counter",
     "Telemetry exported and dropped B": "the collector keeps up",
     "Telemetry exported and dropped C": "standard error is a file",
 }

@@ -6,7 +6,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value as Json, json};
 use support::cluster::{Cluster, Node, SLOW_ELECTIONS};
-use support::http::{Connection, DEFAULT_TIMEOUT, JsonStream, Request, StreamItem, get, post, put};
+use support::http::{
+    Connection, DEFAULT_TIMEOUT, JsonStream, Request, StreamItem, delete, get, post, put,
+};
 use support::{WAIT_TIMEOUT, eventually, secret};
 
 fn b64(text: &str) -> String {
@@ -165,16 +167,22 @@ fn a_watch_starts_at_the_requested_revision_or_is_canceled_if_it_is_compacted() 
 fn an_etcd_lease_is_a_native_lease() {
     let cluster = Cluster::start_three();
     let node = &cluster.nodes[cluster.followers()[0]];
-    let lease = call_ok(node, "lease/grant", &json!({"TTL": 1})).0;
-    assert_eq!(lease["TTL"], "2");
+    let lease = call_ok(node, "lease/grant", &json!({"TTL": 600})).0;
     let id = lease["ID"].as_str().unwrap();
     call_ok(node, "kv/put", &json!({"key": b64("worker"), "lease": id}));
     let alive = node.send(&call("lease/keepalive", &json!({"ID": id}))).expect_status(200).json();
-    assert_eq!((&alive["result"]["ID"], &alive["result"]["TTL"]), (&json!(id), &json!("2")));
+    assert_eq!((&alive["result"]["ID"], &alive["result"]["TTL"]), (&json!(id), &json!("600")));
     let left = call_ok(node, "lease/timetolive", &json!({"ID": id, "keys": true})).0;
-    assert_eq!((&left["grantedTTL"], &left["keys"]), (&json!("2"), &json!([b64("worker")])));
+    assert_eq!((&left["grantedTTL"], &left["keys"]), (&json!("600"), &json!([b64("worker")])));
+    let native = format!("/v1/leases/{:016x}", id.parse::<u64>().unwrap());
+    node.send(&delete(native)).expect_status(200);
+    node.send(&get("/v1/kv/worker")).expect_status(404);
+
+    let short = call_ok(node, "lease/grant", &json!({"TTL": 1})).0;
+    assert_eq!(short["TTL"], "2");
+    let id = short["ID"].as_str().unwrap();
     eventually("the lease has expired", WAIT_TIMEOUT, || {
-        (node.send(&get("/v1/kv/worker")).status == 404).then_some(())
+        (node.send(&get("/v1/leases")).field("leases") == json!([])).then_some(())
     });
     let gone = node.send(&call("lease/keepalive", &json!({"ID": id}))).expect_status(200).json();
     assert_eq!(gone["result"].get("TTL"), None, "0 tells the client to give the lease up");

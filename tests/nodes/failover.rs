@@ -1,147 +1,37 @@
-//! Kills nodes under load, and checks that no acknowledged write is lost, duplicated or moved.
-//!
-//! `cargo test` runs a short version. `.ci/night failover` runs the full version.
+//! A failover, and a restart of all nodes.
 
-use crate::support;
+use crate::support::cluster::{Cluster, Node};
+use crate::support::http::{get, put};
 
-use std::time::{Duration, Instant};
+#[test]
+fn another_node_leads_when_the_leader_is_killed_and_the_old_one_catches_up() {
+    let mut cluster = Cluster::start_three();
+    let killed = cluster.leader();
+    cluster.nodes[killed].send(&put("/v1/kv/before", "1")).expect_status(200);
+    cluster.nodes[killed].kill();
 
-use support::cluster::{Cluster, FAST_ELECTIONS};
-use support::history::check_history;
-use support::http::put;
-use support::load::WriteLoad;
-use support::{WAIT_TIMEOUT, count_from_environment, eventually, median};
+    let leader = &cluster.nodes[cluster.leader()];
+    assert_eq!(leader.send(&get("/v1/kv/before")).expect_status(200).text(), "1");
+    leader.send(&put("/v1/kv/after", "2")).expect_status(200);
 
-const CLIENTS: usize = 64;
-/// The number of writes that must be acknowledged between two faults.
-const WRITES_BETWEEN_FAULTS: u64 = 500;
-/// Keeps the whole log, because the test reads all of it at the end.
-const KEEP_ALL: [&str; 2] = ["--log-keep-bytes", "1000000000"];
-
-fn start() -> Cluster {
-    Cluster::start(3, &[&KEEP_ALL[..], &FAST_ELECTIONS].concat())
-}
-
-/// Waits for acknowledged writes under load. Returns how many were acknowledged before.
-fn wait_for_traffic(load: &WriteLoad, what: &str) -> u64 {
-    load.wait_for_acks(WRITES_BETWEEN_FAULTS, what);
-    load.acked()
-}
-
-fn wait_until_caught_up(cluster: &Cluster, node: usize) {
-    let goal = cluster.nodes[cluster.leader()].heartbeat()["commit_index"].as_u64();
-    eventually("the node that came back catches up", WAIT_TIMEOUT, || {
-        let applied = cluster.nodes[node].try_heartbeat()?["applied_index"].as_u64();
-        (applied >= goal).then_some(())
-    });
-}
-
-fn report(what: &str, times: &mut [Duration]) -> Duration {
-    let median = median(times);
-    let (first, last) = (times.first().unwrap(), times.last().unwrap());
-    eprintln!("{what}: median {median:.0?}, {first:.0?} to {last:.0?}, {} rounds", times.len());
-    median
+    cluster.nodes[killed].start();
+    cluster.wait_until_ready();
+    assert_eq!(cluster.nodes[killed].send(&get("/v1/kv/after")).expect_status(200).text(), "2");
 }
 
 #[test]
-#[ignore = "the load needs an optimised binary: run .ci/night load"]
-fn no_acknowledged_write_is_lost_or_duplicated_when_the_leader_is_killed_under_load() {
-    let rounds = count_from_environment("BITACORA_TEST_KILLS", 3);
-    let mut cluster = start();
-    let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
-    let load = WriteLoad::start("kill", &ports, CLIENTS);
-    let (mut failovers, mut recoveries) = (Vec::new(), Vec::new());
-    for round in 0..rounds {
-        wait_for_traffic(&load, &format!("before kill {round}"));
-        let leader = cluster.leader();
-        let term = load.newest_term();
-        let killed = Instant::now();
-        cluster.nodes[leader].kill();
-        let acked = eventually("another node acknowledges a write", WAIT_TIMEOUT, || {
-            load.first_ack_after_term(term)
-        });
-        failovers.push(acked - killed);
-        let next = cluster.leader();
-        assert_ne!(next, leader, "the fault did not happen: the killed node leads");
-        wait_for_traffic(&load, &format!("with a node missing after kill {round}"));
-        let started = Instant::now();
-        cluster.nodes[leader].start();
-        eventually("the killed node responds", WAIT_TIMEOUT, || {
-            cluster.nodes[leader].try_heartbeat()
-        });
-        wait_until_caught_up(&cluster, leader);
-        recoveries.push(started.elapsed());
+fn keys_and_records_are_there_after_all_nodes_were_killed() {
+    let mut cluster = Cluster::start_three();
+    for value in ["blue", "red"] {
+        cluster.nodes[0].send(&put("/v1/kv/colour", value)).expect_status(200);
     }
-    wait_for_traffic(&load, "after the last kill");
-    for node in 0..3 {
-        assert!(
-            load.acked_by(node) > WRITES_BETWEEN_FAULTS,
-            "node {node} took part in the traffic"
-        );
-    }
-    let writes = load.finish();
-    let acked = check_history(&cluster, writes).counts.acknowledged;
-    assert!(acked as u64 >= WRITES_BETWEEN_FAULTS * 2 * rounds as u64);
-    let median = report("kill -9 of the leader to the next acknowledged write", &mut failovers);
-    report("start of the killed node until it caught up", &mut recoveries);
-    assert!(median < Duration::from_secs(5), "a failover took {median:?}");
-}
+    let records = cluster.nodes[0].read_log(0);
+    cluster.nodes.iter_mut().for_each(Node::kill);
 
-#[test]
-#[ignore = "the load needs an optimised binary: run .ci/night load"]
-fn every_acknowledged_write_is_on_all_nodes_after_all_were_killed_at_once_under_load() {
-    let rounds = count_from_environment("BITACORA_TEST_OUTAGES", 2);
-    let mut cluster = start();
-    let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
-    let load = WriteLoad::start("outage", &ports, CLIENTS);
-    let mut outages = Vec::new();
-    for round in 0..rounds {
-        wait_for_traffic(&load, &format!("before outage {round}"));
-        for node in &mut cluster.nodes {
-            node.process.as_mut().unwrap().start_kill();
-        }
-        for node in &mut cluster.nodes {
-            node.process.take().unwrap().wait(WAIT_TIMEOUT);
-        }
-        let acked = load.acked();
-        let started = Instant::now();
-        cluster.nodes.iter_mut().for_each(support::cluster::Node::start);
-        eventually("writes are acknowledged again", WAIT_TIMEOUT, || {
-            (load.acked() > acked).then_some(())
-        });
-        outages.push(started.elapsed());
-        (0..3).for_each(|node| wait_until_caught_up(&cluster, node));
+    cluster.nodes.iter_mut().for_each(Node::start);
+    cluster.wait_until_ready();
+    for node in &cluster.nodes {
+        assert_eq!(node.send(&get("/v1/kv/colour")).expect_status(200).text(), "red");
+        assert_eq!(node.read_log(0)[..records.len()], records);
     }
-    wait_for_traffic(&load, "after the last outage");
-    let writes = load.finish();
-    let acked = check_history(&cluster, writes).counts.acknowledged;
-    assert!(acked as u64 >= WRITES_BETWEEN_FAULTS * rounds as u64);
-    report("start of all three until the first acknowledged write", &mut outages);
-}
-
-#[test]
-fn a_lost_peer_and_a_lost_majority_are_logged_once_and_so_is_their_return() {
-    let mut cluster = Cluster::start(3, &["--log-level", "info,bitacora=debug"]);
-    let (leader, followers) = (cluster.leader(), cluster.followers());
-    let lines = |cluster: &Cluster, event: &str| {
-        eventually(&format!("the leader logs {event}"), WAIT_TIMEOUT, || {
-            let (text, event) =
-                (cluster.nodes[leader].log_text(), format!("\"event\":\"{event}\""));
-            let lines = text.lines().filter(|line| line.contains(&event)).map(str::to_owned);
-            Some(lines.collect::<Vec<_>>()).filter(|lines| !lines.is_empty())
-        })
-    };
-    cluster.nodes[leader].send(&put("/v1/kv/colour", "blue")).expect_status(200);
-    assert!(lines(&cluster, "write_received")[0].contains("colour"));
-    cluster.nodes[followers[0]].kill();
-    let lost = lines(&cluster, "peer_lost").remove(0);
-    for part in ["WARN", &cluster.nodes[followers[0]].name, "refused"] {
-        assert!(lost.contains(part), "{lost}");
-    }
-    cluster.nodes[followers[0]].start();
-    assert_eq!(lines(&cluster, "peer_back").len(), 1);
-    assert_eq!(lines(&cluster, "peer_lost").len(), 1);
-    followers.iter().for_each(|at| cluster.nodes[*at].kill());
-    assert!(lines(&cluster, "majority_lost")[0].contains("WARN"));
-    assert!(!cluster.nodes[leader].log_text().contains("blue"));
 }

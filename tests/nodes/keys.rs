@@ -73,38 +73,6 @@ fn keys_may_be_any_bytes_and_pagination_visits_all_of_them() {
 }
 
 #[test]
-fn a_full_state_accepts_deletes_and_then_writes_again() {
-    let cluster = Cluster::start(3, &support::cluster::LEAST_MEMORY);
-    let node = &cluster.nodes[0];
-    // Sixteen of them reach the limit, but do not take the reserve for keys with a lease.
-    let write = |number: u32| {
-        support::cluster::index_filler(number).header("Idempotency-Key", number.to_string())
-    };
-    (0..16).for_each(|number| drop(node.send(&write(number)).expect_status(200)));
-    assert_eq!(node.send(&write(2)).expect_status(200).field("duplicate"), true);
-    let refused = |request| {
-        let response = node.send(&request).expect_status(507);
-        assert_eq!(
-            (response.code(), response.outcome()),
-            ("state_full".into(), "not_applied".into())
-        );
-    };
-    refused(put("/v1/kv/16", "x"));
-    // A worker that wants to free space needs a lock.
-    node.send(&post("/v1/locks/jobs?ttl=10s", "")).expect_status(200);
-    refused(put("/v1/kv/large?ttl=10s", vec![7; 5_000]));
-    let claim = |number| put(format!("/v1/kv/claim{number:04000}?ttl=60s"), "");
-    let claims: Vec<_> = (0..65).map(|number| node.send(&claim(number)).status).collect();
-    assert_eq!((claims[0], claims[64]), (200, 507), "{claims:?}");
-    let doctor = node.send(&get("/v1/cluster/doctor")).expect_status(200);
-    assert_eq!(doctor.field("findings")[0]["code"], "state_full", "{doctor}");
-    assert_eq!(doctor.field("writable"), false, "{doctor}");
-    assert!(node.send(&get("/v1/cluster")).expect_status(200).field("fault_tolerance").is_null());
-    node.send(&post("/v1/txn", r#"{"then":[{"op":"delete","prefix":"0/"}]}"#)).expect_status(200);
-    node.send(&put("/v1/kv/16", "x")).expect_status(200);
-}
-
-#[test]
 fn a_conditional_list_returns_304_unless_a_key_has_changed() {
     let cluster = Cluster::start_three();
     for (node, value) in cluster.nodes.iter().zip(["1", "2", "3"]) {

@@ -1,7 +1,7 @@
-//! End-to-end tests with real processes, networks and disks.
+//! The main path of each feature, on real nodes: the only tests of `cargo test` that start any.
 //!
-//! All suites are one binary, because each binary is linked separately and rebuilds `support`.
-//! `cargo test --test nodes failover::` runs one suite.
+//! They must pass on a busy machine of any user. So none of them asserts a duration or an amount of
+//! traffic, or races a timer of a node. All other tests with real nodes are in `tests/scenarios`.
 
 #![allow(
     clippy::pedantic,
@@ -18,62 +18,31 @@
 mod activity;
 mod availability;
 mod backup;
-mod bad_input;
-mod catch_up;
 mod cli;
 mod client_certificates;
-mod connections;
-mod covered_log;
 mod credentials;
-mod disk_full;
-#[cfg(target_os = "linux")]
-mod divergence;
 mod doctor;
 mod etcd;
-mod etcd_options;
-mod etcd_watches;
 mod failover;
-mod false_backups;
-mod faults;
+#[path = "../fixtures/mod.rs"]
+mod fixtures;
 mod followers;
 mod freshness;
 mod grpc;
 mod keys;
-mod leadership_transfer;
 mod leases;
 mod legacy;
-mod limits;
-mod locks;
 mod logbook;
 mod login;
-mod lost_entries;
 mod membership;
-#[cfg(target_os = "linux")]
-mod memory;
 mod metrics;
-mod openapi;
-mod panics;
-mod partitions;
 mod recipes;
-mod regressions;
-mod repeated_messages;
 mod replicate;
-mod restart;
 mod retries;
 mod rust_client;
-mod secrets;
-mod security;
-mod slow_disk;
 #[path = "../support/mod.rs"]
 mod support;
-mod systemd;
-mod tables;
-mod tenants;
-mod tokens;
-mod torture;
 mod traces;
 mod txns;
-mod undo;
 mod upgrades;
-mod verify;
 mod watches;

@@ -1,16 +1,12 @@
-//! Tests writes that a client sends again with the same `Idempotency-Key`.
+//! A write that is sent again with the same `Idempotency-Key`.
 
+use serde_json::json;
+
+use crate::fixtures::retries::with_id;
 use crate::support;
-
-use serde_json::{Value as Json, json};
-use support::cluster::{Cluster, Node, SLOW_ELECTIONS};
-use support::http::{DEFAULT_TIMEOUT, Request, get, post, put};
-use support::process::command;
-use support::{BITACORA, eventually};
-
-fn with_id(request: Request, id: &str) -> Request {
-    request.header("Idempotency-Key", id)
-}
+use support::cluster::Cluster;
+use support::eventually;
+use support::http::{DEFAULT_TIMEOUT, get, post, put};
 
 #[test]
 fn a_retried_write_is_applied_once_and_every_node_returns_the_original_response() {
@@ -52,119 +48,4 @@ fn a_retried_write_is_applied_once_and_every_node_returns_the_original_response(
         );
     }
     assert_eq!(cluster.nodes[0].send(&get("/v1/kv/count")).expect_status(200).text(), "5");
-}
-
-/// Waits until the leader reports that these nodes have the write `w` on disk, and no others.
-fn wait_until_durable_on(cluster: &Cluster, leader: usize, durable: &[usize]) {
-    let ack = |(at, node): (usize, &Node)| {
-        json!({
-            "node": node.name,
-            "role": if at == leader { "leader" } else { "follower" },
-            "state": if durable.contains(&at) { "durable" } else { "pending" },
-        })
-    };
-    let acks: Json = cluster.nodes.iter().enumerate().map(ack).collect();
-    eventually(&format!("the response has {acks}"), DEFAULT_TIMEOUT, || {
-        let found = cluster.nodes[leader].try_send(&get("/v1/writes/w")).ok()?;
-        (found.field("acks") == acks).then_some(())
-    });
-}
-
-#[test]
-fn a_write_that_is_looked_up_shows_which_nodes_have_it_on_disk_also_after_an_election() {
-    let mut cluster = Cluster::start_three();
-    let (leader, followers) = (cluster.leader(), cluster.followers());
-    let (awake, frozen) = (followers[0], followers[1]);
-    cluster.nodes[frozen].pause();
-    let done = cluster.nodes[leader].send(&with_id(put("/v1/kv/a", "1"), "w")).expect_status(200);
-    wait_until_durable_on(&cluster, leader, &[leader, awake]);
-    cluster.nodes[frozen].resume();
-    wait_until_durable_on(&cluster, leader, &[0, 1, 2]);
-
-    let follower = &cluster.nodes[awake];
-    let found = follower.send(&get("/v1/writes/w")).expect_status(200);
-    assert_eq!((found.field("quorum"), found.field("voters")), (json!(2), json!(3)));
-    let too_late = follower.send(&post("/v1/writes/w/cancel", "")).expect_status(200);
-    assert_eq!(too_late.json(), found.json());
-    let stale = format!("/v1/writes/w?consistency=stale&min_index={}", done.field("index"));
-    let stale = follower.send(&get(stale)).expect_status(200);
-    assert_eq!((stale.field("state"), stale.field("acks")), (json!("applied"), json!(null)));
-
-    // The old leader has the write, but has not acknowledged it to the new one.
-    cluster.nodes[leader].kill();
-    let next = cluster.leader();
-    wait_until_durable_on(&cluster, next, &followers);
-    cluster.nodes[leader].start();
-    wait_until_durable_on(&cluster, next, &[0, 1, 2]);
-}
-
-#[test]
-fn an_uncommitted_write_is_reported_as_in_flight() {
-    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
-    let (leader, followers) = (cluster.leader(), cluster.followers());
-    followers.iter().for_each(|at| cluster.nodes[*at].pause());
-    let late = with_id(put("/v1/kv/a?timeout=300ms", "1"), "late");
-    assert_eq!(cluster.nodes[leader].send(&late).expect_status(504).outcome(), "unknown");
-    // The leader knows that it has no majority, so only a stale read is served.
-    let found = get("/v1/writes/late?consistency=stale");
-    let found = cluster.nodes[leader].send(&found).expect_status(200);
-    assert_eq!(found.json(), json!({"state": "pending"}));
-    // `bitacora put` names the command that shows this.
-    let url = cluster.nodes[leader].url();
-    let mut cli = command(BITACORA);
-    let output = cli.args(["put", "b", "1", "--timeout", "1s", "--url", &url]).output().unwrap();
-    assert_eq!(output.status.code(), Some(2), "{output:?}");
-    let stderr = String::from_utf8(output.stderr).unwrap();
-    let lookup = format!("{}?consistency=stale", stderr.rsplit('`').nth(1).unwrap());
-    let lookup_output = command("sh").args(["-c", &lookup]).output().unwrap();
-    assert!(
-        String::from_utf8_lossy(&lookup_output.stdout).contains("pending"),
-        "{stderr}{lookup_output:?}"
-    );
-    followers.iter().for_each(|at| cluster.nodes[*at].resume());
-    eventually("its outcome is known", DEFAULT_TIMEOUT, || {
-        let found = cluster.nodes[leader].try_send(&get("/v1/writes/late")).ok()?;
-        (found.status != 200 || found.field("state") == "applied").then_some(())
-    });
-}
-
-#[test]
-fn a_cancelled_write_is_never_applied_and_a_late_cancel_reports_the_outcome() {
-    let cluster = Cluster::start_three();
-    let [leader, follower] =
-        [cluster.leader(), cluster.followers()[0]].map(|at| &cluster.nodes[at]);
-    let unknown = leader.send(&get("/v1/writes/late")).expect_status(404);
-    assert!(unknown.text().contains("/v1/writes/late/cancel"), "{unknown}");
-    let cancelled =
-        follower.send(&with_id(post("/v1/writes/late/cancel", ""), "x")).expect_status(200);
-    assert_eq!(cancelled.field("state"), json!("cancelled"));
-    let late = follower.send(&with_id(put("/v1/kv/a", "1"), "late")).expect_status(409);
-    assert_eq!((late.code().as_str(), late.outcome().as_str()), ("write_cancelled", "not_applied"));
-    leader.send(&get("/v1/kv/a")).expect_status(404);
-
-    let done = leader.send(&with_id(put("/v1/kv/a", "1"), "early")).expect_status(200);
-    leader.send(&get("/v1/writes/%65arly")).expect_status(200);
-    let too_late = follower.send(&post("/v1/writes/early/cancel", "")).expect_status(200);
-    assert_eq!(
-        (too_late.field("state"), too_late.field("index")),
-        (json!("applied"), done.field("index"))
-    );
-    leader
-        .send(&with_id(put("/v1/kv/a", "2").header("If-Match", "\"0\""), "no"))
-        .expect_status(412);
-    leader
-        .send(&with_id(put("/v1/kv/a", "2").header("If-Match", "\"0\""), "no"))
-        .expect_status(412);
-    let rejected = follower.send(&get("/v1/writes/no")).expect_status(200);
-    assert_eq!(
-        (rejected.field("state"), rejected.field("error")),
-        (json!("rejected"), json!("precondition_failed"))
-    );
-
-    let log = leader.read_log(done.field("index").as_u64().unwrap());
-    assert_eq!((&log[0]["kind"], &log[0]["idempotency_key"]), (&json!("write"), &json!("early")));
-    leader.send(&get("/v1/writes/early?at=1")).expect_status(400);
-    for wrong in ["", "a b", "a/b", "é", "..", &"x".repeat(129)] {
-        leader.send(&with_id(put("/v1/kv/a", "1"), wrong)).expect_status(400);
-    }
 }

@@ -287,6 +287,16 @@ fn global_flags() -> Vec<String> {
     flags.split_whitespace().map(str::to_owned).collect()
 }
 
+/// Adds [`SLOW_ELECTIONS`] to the flags of `count` nodes, unless they set the election timeouts.
+pub fn with_slow_elections<'a>(count: usize, flags: &[&'a str]) -> Vec<&'a str> {
+    let sets_timers = flags.iter().any(|flag| flag.starts_with("--election-timeout"));
+    // A single node has no rival. With long timeouts, the node would only wait after each start.
+    if sets_timers || count == 1 {
+        return flags.to_vec();
+    }
+    [flags, &SLOW_ELECTIONS].concat()
+}
+
 /// The leader and the term that all nodes agree on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leadership {
@@ -317,11 +327,7 @@ impl Cluster {
     /// Starts nodes with these flags and waits until they are ready. Uses [`SLOW_ELECTIONS`] unless
     /// the flags set the election timeouts.
     pub fn start(count: usize, flags: &[&str]) -> Self {
-        let sets_timers = flags.iter().any(|flag| flag.starts_with("--election-timeout"));
-        // A single node has no rival. With long timeouts, the node would only wait after each
-        // start.
-        let timers = if sets_timers || count == 1 { &[][..] } else { &SLOW_ELECTIONS };
-        let mut cluster = Self::unstarted(count, &[flags, timers].concat());
+        let mut cluster = Self::unstarted(count, &with_slow_elections(count, flags));
         cluster.nodes.iter_mut().for_each(Node::start);
         cluster.wait_until_ready();
         cluster

@@ -232,7 +232,7 @@ impl Strace {
 
 /// Runs the current test again in a process with its own mounts, and returns true in that process.
 /// No other process keeps these mounts busy. The mounts disappear when the process ends, for any
-/// reason. The test must be marked `#[ignore]`.
+/// reason.
 pub fn rerun_in_mount_namespace() -> bool {
     /// Variable with the path of a file that the test creates in that process. Without this file,
     /// the test did not run.
@@ -248,7 +248,7 @@ pub fn rerun_in_mount_namespace() -> bool {
     let mut inside = Command::new("setpriv");
     inside.args(["--pdeathsig", "KILL", "unshare", "--mount", "--propagation", "private"]);
     inside.arg(std::env::current_exe().unwrap());
-    inside.args(["--ignored", "--exact", "--nocapture", test]).env(INSIDE, &marker);
+    inside.args(["--exact", "--nocapture", test]).env(INSIDE, &marker);
     let status = inside.status().unwrap_or_else(|error| panic!("setpriv is needed: {error}"));
     assert!(status.success() && marker.exists(), "{test}: {status}");
     false

@@ -68,6 +68,19 @@ pub fn consistently(what: &str, duration: Duration, mut holds: impl FnMut() -> b
     }
 }
 
+/// Asserts an upper bound on a duration, or a lower bound on traffic, if `BITACORA_TEST_TIMING` is
+/// set. Such a bound holds only for an optimised binary on an idle machine.
+#[allow(unused_macros, reason = "each test binary uses its part")]
+macro_rules! assert_when_timed {
+    ($($assertion:tt)+) => {
+        if std::env::var_os("BITACORA_TEST_TIMING").is_some() {
+            assert!($($assertion)+);
+        }
+    };
+}
+#[allow(unused_imports, reason = "each test binary uses its part")]
+pub(crate) use assert_when_timed;
+
 /// Reads a number from the environment, for suites that have a long version.
 pub fn count_from_environment(name: &str, default: usize) -> usize {
     match std::env::var(name) {

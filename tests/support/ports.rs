@@ -42,7 +42,9 @@ impl Ports {
 /// Reserves ports if all of them are free. Other suites cannot take the ports until the returned
 /// file is dropped.
 pub fn try_reserve(base: u16, count: u16) -> Option<File> {
-    let dir: PathBuf = std::env::temp_dir().join("bitacora-test-ports");
+    // One user cannot write to the directory of another.
+    let user = rustix::process::getuid().as_raw();
+    let dir: PathBuf = std::env::temp_dir().join(format!("bitacora-test-ports-{user}"));
     std::fs::create_dir_all(&dir).unwrap();
     let file = File::create(dir.join(base.to_string())).unwrap();
     (file.try_lock().is_ok() && (base..base + count).all(is_free)).then_some(file)

@@ -8,7 +8,8 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 
-use super::cluster::{Cluster, Node};
+use super::cluster::{Cluster, Node, with_slow_elections};
+use super::http::post;
 
 /// The text of a new secret.
 pub fn new() -> String {
@@ -19,6 +20,12 @@ pub fn new() -> String {
 pub fn admin_token(secret: &str) -> String {
     let secret = Secret::parse(secret.as_bytes()).unwrap();
     secret.keys()[0].admin_token().as_str().to_owned()
+}
+
+/// Creates a token, and returns its text.
+pub fn create_token(node: &Node, name: &str, rights: &str) -> String {
+    let created = node.send(&post("/v1/tokens", format!(r#"{{"name":"{name}",{rights}}}"#)));
+    created.expect_status(200).field("token").as_str().unwrap().to_owned()
 }
 
 /// A TLS configuration that trusts nodes with one of these keys.
@@ -55,7 +62,7 @@ impl Node {
 impl Cluster {
     /// Starts nodes with this secret and these flags, and waits until they are ready.
     pub fn start_secured(count: usize, flags: &[&str], secret: &str) -> Self {
-        let mut cluster = Self::unstarted(count, flags);
+        let mut cluster = Self::unstarted(count, &with_slow_elections(count, flags));
         cluster.nodes.iter_mut().for_each(|node| node.enable_security(secret));
         cluster.nodes.iter_mut().for_each(Node::start);
         cluster.wait_until_ready();

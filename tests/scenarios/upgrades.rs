@@ -1,0 +1,70 @@
+//! Upgrades from earlier releases, and data directories in a format that this release cannot read.
+//! The simulator tests that a leader does not upgrade the format before all members read it.
+
+use std::fs;
+
+use crate::fixtures::upgrades::checksums;
+use crate::support;
+use support::cluster::{Cluster, SLOW_ELECTIONS};
+use support::http::{get, put};
+use support::load::WriteLoad;
+use support::process::command;
+use support::{BITACORA, WAIT_TIMEOUT};
+
+#[test]
+fn a_directory_in_an_unsupported_format_is_refused_and_left_untouched() {
+    let mut cluster = Cluster::start(1, &[]);
+    let node = &mut cluster.nodes[0];
+    node.send(&put("/v1/kv/colour", "blue")).expect_status(200);
+    node.stop();
+    let identity = node.data_dir.join("identity");
+    let original = fs::read(&identity).unwrap();
+    for (version, advice) in [(2, "Use the build that wrote it"), (200, "Use a newer release")] {
+        let line = format!(r#"{{"version":{version},"unknown":true}}"#);
+        fs::write(&identity, format!("{line}\n{:08x}\n", crc32c::crc32c(line.as_bytes()))).unwrap();
+        let before = checksums(&node.data_dir);
+        node.start();
+        assert_eq!(node.wait_for_exit(WAIT_TIMEOUT), 1);
+        let check = command(BITACORA).arg("check").arg(&node.data_dir).output().unwrap();
+        assert_eq!(check.status.code(), Some(1));
+        for output in [node.log_text(), String::from_utf8(check.stderr).unwrap()] {
+            let output = output.split_whitespace().collect::<Vec<_>>().join(" ");
+            assert!(output.contains(advice) && !output.contains("corrupt"), "{output}");
+        }
+        assert_eq!(checksums(&node.data_dir), before);
+    }
+    fs::write(&identity, original).unwrap();
+    node.start();
+    cluster.wait_until_ready();
+    assert_eq!(cluster.nodes[0].send(&get("/v1/kv/colour")).expect_status(200).text(), "blue");
+}
+
+/// `scripts/test-upgrade` names the binary of the previous release. Without one, this is a rolling
+/// restart.
+#[test]
+#[ignore = "slow"]
+fn no_write_is_lost_in_a_rolling_upgrade_or_its_rollback() {
+    let previous = std::env::var("BITACORA_TEST_PREVIOUS").unwrap_or_else(|_| BITACORA.into());
+    let run_previous = ["sh", "-c", "shift; exec \"$0\" \"$@\"", &previous];
+    // Each build reads checkpoints of the other one.
+    let flags = [&SLOW_ELECTIONS[..], &["--snapshot-entries", "40"]].concat();
+    let mut cluster = Cluster::unstarted(3, &flags);
+    cluster.nodes.iter_mut().for_each(|node| node.start_with_wrapper(&run_previous));
+    cluster.wait_until_ready();
+    let ports: Vec<_> = cluster.nodes.iter().map(|node| node.port).collect();
+    let load = WriteLoad::start("load", &ports, 3);
+    for (wrapper, binary) in [(&[][..], BITACORA), (&run_previous, &previous)] {
+        let version = command(binary).arg("--version").output().unwrap().stdout;
+        let version = String::from_utf8(version).unwrap();
+        let version = format!("version=\"{}\"", version.split_whitespace().nth(1).unwrap());
+        for node in 0..3 {
+            load.wait_for_acks(50, "between two restarts");
+            assert_eq!(cluster.nodes[node].stop(), 0);
+            cluster.nodes[node].start_with_wrapper(wrapper);
+            cluster.wait_until_ready();
+            assert!(cluster.nodes[node].metric("bitacora_build_info", &version) > 0.0, "{version}");
+        }
+    }
+    load.wait_for_acks(50, "after the rollback");
+    support::history::check_history(&cluster, load.finish());
+}
