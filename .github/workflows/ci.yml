@@ -3,7 +3,7 @@ name: ci
 
 on:
   push:
-    branches: ["**"]
+    branches: [main]
   pull_request:
   workflow_call:
 
@@ -21,6 +21,12 @@ jobs:
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/prepare
+      - uses: actions/cache@v5
+        with:
+          path: |
+            /usr/local/cargo/registry
+            target/debug
+          key: ci-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml', '.ci/run') }}
       - run: bash .ci/run
 
   actionlint:

@@ -4,34 +4,22 @@ name: nightly
 on:
   schedule:
     - cron: "17 2 * * *"
+    - cron: "17 6 * * 0"
   workflow_dispatch:
+    inputs:
+      set:
+        description: The jobs of .ci/night
+        type: choice
+        options: [nightly, release]
 
 permissions:
   contents: read
 
 jobs:
-  nightly:
-    runs-on: ubuntu-24.04
-    container:
-      image: rust:1.95-bookworm
-      # The tests create network namespaces and loop devices, and start a Docker engine.
-      options: --init --privileged
-      volumes:
-        - /dev:/dev
-        - /var/lib/docker
-    timeout-minutes: 360
-    steps:
-      - uses: actions/checkout@v6
-        with:
-          # The upgrade test builds an earlier commit.
-          fetch-depth: 0
-      - uses: ./.github/actions/prepare
-      - run: bash .ci/night
-      - uses: actions/upload-artifact@v6
-        if: failure()
-        with:
-          name: nightly-logs
-          path: target/night/*.log
+  jobs:
+    uses: ./.github/workflows/jobs.yml
+    with:
+      set: ${{ inputs.set || (github.event.schedule == '17 6 * * 0' && 'release' || 'nightly') }}
 
   deny:
     runs-on: ubuntu-24.04

@@ -1,22 +1,36 @@
-# A tag such as v0.1.0 creates a draft release with all its files. A person reviews it and
-# publishes it. Nothing is sent to PyPI, npm or a registry of images.
+# A tag such as v0.1.0 creates a draft release with all its files. When a person publishes the draft,
+# its image is pushed to the registry of this repository. Nothing is sent to PyPI or npm.
 name: release
 
 on:
   push:
     tags: ["v*"]
+  release:
+    types: [published]
 
 permissions:
-  contents: write
+  contents: read
 
 jobs:
   test:
+    if: github.event_name == 'push'
     uses: ./.github/workflows/ci.yml
 
-  release:
-    needs: test
+  slow-tests:
+    if: github.event_name == 'push'
+    strategy:
+      matrix:
+        set: [nightly, release]
+    uses: ./.github/workflows/jobs.yml
+    with:
+      set: ${{ matrix.set }}
+
+  draft:
+    needs: [test, slow-tests]
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 180
+    permissions:
+      contents: write
     steps:
       - uses: actions/checkout@v6
       - name: The tag is the version in Cargo.toml
@@ -24,8 +38,29 @@ jobs:
       - name: Build the files
         run: scripts/release/build
       - name: Install and use the files
-        run: sudo scripts/pytest tests/e2e/test_release.py
+        # The test of the push needs Debian's packages. The job `dist` has run it.
+        run: sudo scripts/pytest tests/e2e/test_release.py -k 'not pushed_image'
       - name: Attach the files to the release
         run: gh release create "$GITHUB_REF_NAME" --verify-tag --draft target/assets/*
         env:
           GH_TOKEN: ${{ github.token }}
+
+  image:
+    if: github.event_name == 'release'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: read
+      packages: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+    steps:
+      - uses: actions/checkout@v6
+      - name: Download the images that were tested
+        run: |
+          gh release download "$GITHUB_REF_NAME" --dir assets --pattern '*-image-*.tar' --pattern SHA256SUMS
+          cd assets && sha256sum --check --ignore-missing SHA256SUMS
+      - name: Push them
+        run: |
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          scripts/release/push assets "ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}"

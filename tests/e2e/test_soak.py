@@ -1,7 +1,8 @@
 """Ordinary use kills no node for memory, and loses no write. Takes 15 minutes. Needs root.
 
 The nodes have their defaults, a cluster secret and scheduled backups. BITACORA_SOAK_SEED decides
-what the clients (soak.py) and the operator do; by default, it is the number of the day.
+what the clients (soak.py) and the operator do, and under which of the two limits the nodes have
+threads for clients. By default, each run has a new seed.
 BITACORA_SOAK_SECONDS is the time under load for each limit.
 """
 
@@ -24,9 +25,15 @@ from cluster import Node, eventually, free_ports, wait_until_ready
 from limited import LimitedCluster
 from soak import HANGING, Counter, Group, IndexFiller, Reader, Session, Writer, key_range
 
-SEED = int(os.environ.get("BITACORA_SOAK_SEED", time.time() // 86_400))
+SEED = int(os.environ.get("BITACORA_SOAK_SEED", random.randrange(1 << 32)))
 LOAD_S = float(os.environ.get("BITACORA_SOAK_SECONDS", 370))
 RECOVERY_S = 180
+LIMITS_MIB = [256, 1024]
+
+
+def thread_options(limit_mib: int) -> list[str]:
+    """The threads for clients that a machine with many cores would start under this limit."""
+    return [f"--http-threads={limit_mib // 256}"]
 
 
 class Operator:
@@ -162,11 +169,13 @@ def restore_last_backup(cluster: LimitedCluster) -> Node:
 
 
 @pytest.mark.timeout(LOAD_S + 600)
-@pytest.mark.parametrize("limit_mib", [256, 1024])
+@pytest.mark.parametrize("limit_mib", LIMITS_MIB)
 def test_no_node_is_killed_and_no_write_is_lost(tmp_path, limit_mib):
-    logging.info("BITACORA_SOAK_SEED=%d", SEED)
-    backups = ("--backup-dir=backups", "--backup-interval=20s", "--backups-kept=2")
-    with LimitedCluster(tmp_path, limit_mib << 20, *backups) as cluster:
+    options = ["--backup-dir=backups", "--backup-interval=20s", "--backups-kept=2"]
+    if limit_mib == LIMITS_MIB[SEED % 2]:
+        options += thread_options(limit_mib)
+    logging.info("BITACORA_SOAK_SEED=%d: %s", SEED, " ".join(options))
+    with LimitedCluster(tmp_path, limit_mib << 20, *options) as cluster:
         writer = functools.partial(Writer, max_bytes=cluster.limit_bytes // 8)
         # More data than memory, which no writer deletes.
         base = writer(cluster.nodes, cluster.admin, f"{SEED}/base")
@@ -189,8 +198,9 @@ def test_no_node_is_killed_and_no_write_is_lost(tmp_path, limit_mib):
         logging.info("peaks of %s MiB", [it >> 20 for it in cluster.peak_memory_bytes()])
 
 
-def test_large_reads_in_a_loop_kill_no_node(tmp_path):
-    with LimitedCluster(tmp_path, 256 << 20) as cluster:
+@pytest.mark.parametrize("options", [[], thread_options(256)], ids=["default", "threads"])
+def test_large_reads_in_a_loop_kill_no_node(tmp_path, options):
+    with LimitedCluster(tmp_path, 256 << 20, *options) as cluster:
         for key in range(3):
             cluster.call("PUT", f"/v1/kv/a{key}", b"v" * 1_000_000)
 

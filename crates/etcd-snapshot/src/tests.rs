@@ -78,7 +78,7 @@ fn a_changed_or_truncated_file_is_refused() {
 }
 
 #[test]
-#[ignore = "slow: run .ci/night slow"]
+#[ignore = "slow: run .ci/night sweeps"]
 fn no_changed_byte_of_a_database_causes_a_panic_or_a_cycle() {
     let bytes = seed(9);
     for (at, byte) in (0..bytes.len()).flat_map(|at| [(at, 0), (at, 9), (at, 255)]) {

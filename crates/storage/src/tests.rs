@@ -301,7 +301,7 @@ fn reads_agree_with_the_model_across_flushes_pruning_restarts_and_transfers() {
 }
 
 #[test]
-#[ignore = "slow: run .ci/night slow"]
+#[ignore = "slow: run .ci/night sweeps"]
 fn reads_agree_with_the_model_for_many_seeds() {
     let installs = compare_with_model(12);
     assert!(installs > 30, "only {installs} snapshots were installed");
@@ -632,7 +632,7 @@ fn a_closed_storage_changes_no_file() {
 }
 
 #[test]
-#[ignore = "slow: run .ci/night slow"]
+#[ignore = "slow: run .ci/night sweeps"]
 fn no_changed_byte_with_a_valid_checksum_causes_a_panic() {
     for seed in fuzzing::seeds() {
         for (at, byte) in (1..seed.len()).cartesian_product([0, 255]) {

@@ -72,7 +72,7 @@ fn flipped(disk: &MemDisk, id: u64, at: u64, mask: u8) -> MemDisk {
 }
 
 #[test]
-#[ignore = "slow: run .ci/night slow"]
+#[ignore = "slow: run .ci/night sweeps"]
 fn any_flipped_byte_of_a_closed_log_is_refused_or_harmless() {
     let (disk, wanted) = closed();
     assert_eq!(segments(&disk), 2);
@@ -165,7 +165,7 @@ fn any_shortened_file_is_refused() {
 /// a torn write. Recovery removes the batch, and inspection reports this. Nothing else is ever
 /// lost.
 #[test]
-#[ignore = "slow: run .ci/night slow"]
+#[ignore = "slow: run .ci/night sweeps"]
 fn only_corruption_of_the_last_batch_before_its_marker_is_taken_for_a_torn_write() {
     let disk = MemDisk::new();
     let mut rig = filled(&disk);
