@@ -345,10 +345,20 @@ fn the_tested_binary_has_the_same_features_as_the_released_one() {
 #[test]
 fn the_release_build_is_optimised_and_unwinds() {
     let manifest = fs::read_to_string("Cargo.toml").unwrap();
-    let is_release = |table: &&str| table.starts_with("profile.release");
-    for table in manifest.split("\n[").filter(is_release) {
-        assert!(!table.contains("opt-level") && !table.contains("panic"), "{table}");
-    }
+    let profile =
+        manifest.split("\n[").find(|table| table.starts_with("profile.release]")).unwrap();
+    assert!(!profile.contains("opt-level") && !profile.contains("panic"), "{profile}");
+    assert!(!manifest.contains("[profile.release.package."), "list packages in the one table");
+    let packages =
+        manifest.split("\n[").find(|table| table.starts_with("profile.release.package]"));
+    let lines = packages.unwrap().lines();
+    let reduced: Vec<_> = lines.filter_map(|line| Some(line.split_once(".opt-level")?.0)).collect();
+    let ours: Vec<_> = reduced.iter().filter_map(|name| name.strip_prefix("bitacora")).collect();
+    assert_eq!(
+        ours,
+        ["-cli", "-client", "-verify", "-config", "-backups"],
+        "the others serve requests"
+    );
 }
 
 #[test]

@@ -3,6 +3,7 @@
 
 pub mod bench;
 pub mod cluster;
+mod command;
 mod credentials;
 pub mod curl;
 pub mod doctor;
@@ -26,3 +27,5 @@ pub mod status;
 pub mod token;
 pub mod verify;
 pub mod watch;
+
+pub use self::command::ClientCommand;

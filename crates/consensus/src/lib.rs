@@ -25,6 +25,9 @@
 //!
 //! # Invariants
 //! - A fatal error of the log or of openraft stops the node ([`Raft::wait_for_failure`]).
+//!
+//! Public functions that reach much of openraft and run rarely return boxed futures. Rust compiles
+//! an `async fn` in the crate that awaits it, so the node's crate would compile all that again.
 
 pub mod archive;
 mod context;
@@ -130,49 +133,51 @@ impl Consensus {
     ///
     /// # Errors
     /// Returns an error if the snapshot or the log cannot be loaded, or if openraft fails to start.
-    pub async fn start(parts: ConsensusParts) -> Result<Self, StartError> {
-        let ConsensusParts { config, identity, advertised, wal, .. } = parts;
-        let context = Context {
-            me: NodeIdentity { cluster: identity.cluster, node: identity.node },
-            name: identity.name.clone(),
-            timing: config.timing,
-            log: config.log.clone(),
-            state_max_bytes: config.limits.state_max_bytes,
-            memory: parts.memory,
-            os: parts.os,
-            transport: parts.transport,
-            tasks: parts.tasks,
-            metrics: parts.metrics,
-            spans: parts.spans,
-            transcript: Transcript::new(config.telemetry.language),
-            health: parts.health,
-            divergence: Divergence::default(),
-            lease_source: OnceLock::new(),
-            leases_inherited: watch::Sender::default(),
-            has_stopped: watch::Sender::default(),
-        };
-        // The disk of a node with a log may have lost votes. Such a node campaigns only
-        // after its disk is confirmed (`members::lost_entries`).
-        let can_campaign = !identity.has_log;
-        let data_dir = config.node.data_dir;
-        let raft = Raft::start(Arc::new(context), wal, &data_dir, can_campaign).await?;
-        let disks = DiskSpaceMonitor::new(raft.clone(), data_dir, &config.log);
-        let leadership = Leadership::new(raft.clone(), disks.clone());
-        let cluster =
-            Cluster::new(raft.clone(), disks.clone(), leadership.clone(), identity, advertised);
-        let consensus = Self { raft, disks, leadership, cluster };
-        consensus.spawn_monitor();
-        consensus.spawn_repair_task();
-        consensus.disks.start_monitoring().await;
-        // This must follow the last `await`. It makes the other members check this node's address,
-        // and this node can respond to them only after `start` has returned.
-        consensus.cluster.spawn_tasks();
-        consensus.leadership.spawn_disk_monitor();
-        consensus.leadership.spawn_link_monitor();
-        if config.is_preferred_leader {
-            consensus.leadership.spawn_preferred_leader_task();
-        }
-        Ok(consensus)
+    pub fn start(parts: ConsensusParts) -> BoxFuture<Result<Self, StartError>> {
+        Box::pin(async move {
+            let ConsensusParts { config, identity, advertised, wal, .. } = parts;
+            let context = Context {
+                me: NodeIdentity { cluster: identity.cluster, node: identity.node },
+                name: identity.name.clone(),
+                timing: config.timing,
+                log: config.log.clone(),
+                state_max_bytes: config.limits.state_max_bytes,
+                memory: parts.memory,
+                os: parts.os,
+                transport: parts.transport,
+                tasks: parts.tasks,
+                metrics: parts.metrics,
+                spans: parts.spans,
+                transcript: Transcript::new(config.telemetry.language),
+                health: parts.health,
+                divergence: Divergence::default(),
+                lease_source: OnceLock::new(),
+                leases_inherited: watch::Sender::default(),
+                has_stopped: watch::Sender::default(),
+            };
+            // The disk of a node with a log may have lost votes. Such a node campaigns only
+            // after its disk is confirmed (`members::lost_entries`).
+            let can_campaign = !identity.has_log;
+            let data_dir = config.node.data_dir;
+            let raft = Raft::start(Arc::new(context), wal, &data_dir, can_campaign).await?;
+            let disks = DiskSpaceMonitor::new(raft.clone(), data_dir, &config.log);
+            let leadership = Leadership::new(raft.clone(), disks.clone());
+            let cluster =
+                Cluster::new(raft.clone(), disks.clone(), leadership.clone(), identity, advertised);
+            let consensus = Self { raft, disks, leadership, cluster };
+            consensus.spawn_monitor();
+            consensus.spawn_repair_task();
+            consensus.disks.start_monitoring().await;
+            // This must follow the last `await`. It makes the other members check this node's address,
+            // and this node can respond to them only after `start` has returned.
+            consensus.cluster.spawn_tasks();
+            consensus.leadership.spawn_disk_monitor();
+            consensus.leadership.spawn_link_monitor();
+            if config.is_preferred_leader {
+                consensus.leadership.spawn_preferred_leader_task();
+            }
+            Ok(consensus)
+        })
     }
 
     /// Initializes the cluster if this is the bootstrap node. Idempotent.

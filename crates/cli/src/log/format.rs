@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use bitacora_api::{Item, KeyChange, Record};
-use similar::TextDiff;
+use similar::algorithms::{Capture, Compact, Replace, myers};
+use similar::{DiffOp, group_diff_ops};
+use tokio::time::Instant;
 
 use crate::kv::{format_key, format_value};
 use crate::output::{self, escape_and_truncate, or_dash};
@@ -91,10 +93,12 @@ fn diff_lines(KeyChange { item, op, prev, .. }: &KeyChange) -> Vec<String> {
         sides.map(|side| side.map_or_else(|| "(none)".to_owned(), |it| format_key(it, usize::MAX)));
     let [old, new] = sides.map(|side| side.map(text).unwrap_or_default());
     let mut lines = vec![format!("--- {old_name}"), format!("+++ {new_name}")];
-    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(&old, &new);
-    for (number, hunk) in diff.grouped_ops(CONTEXT_LINES).iter().enumerate() {
+    let old_lines: Vec<_> = old.split_inclusive('\n').collect();
+    let new_lines: Vec<_> = new.split_inclusive('\n').collect();
+    let hunks = group_diff_ops(compare(&old_lines, &new_lines), CONTEXT_LINES);
+    for (number, hunk) in hunks.iter().enumerate() {
         lines.extend((number > 0).then(|| "@@".to_owned()));
-        for change in hunk.iter().flat_map(|op| diff.iter_changes(op)) {
+        for change in hunk.iter().flat_map(|op| op.iter_changes(&old_lines, &new_lines)) {
             let line = change.value().strip_suffix('\n').unwrap_or(change.value());
             lines.push(format!("{}{}", change.tag(), escape_and_truncate(line, usize::MAX)));
         }
@@ -103,6 +107,15 @@ fn diff_lines(KeyChange { item, op, prev, .. }: &KeyChange) -> Vec<String> {
         lines.push(r"\ only one of the values ends with a newline".to_owned());
     }
     lines
+}
+
+/// Calls Myers' algorithm directly: `similar::TextDiff` would put all algorithms into the binary.
+fn compare(old: &[&str], new: &[&str]) -> Vec<DiffOp> {
+    let deadline = (Instant::now() + DIFF_TIMEOUT).into_std();
+    let mut ops = Compact::new(Replace::new(Capture::new()), old, new);
+    let Ok(()) =
+        myers::diff_deadline(&mut ops, old, 0..old.len(), new, 0..new.len(), Some(deadline));
+    ops.into_inner().into_inner().into_ops()
 }
 
 /// Two different values that are not text must differ here too.

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bitacora_state::command::Format;
 use bitacora_types::{Index, RaftId};
+use futures_util::future::BoxFuture;
 use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
@@ -126,17 +127,19 @@ impl Cluster {
     /// # Errors
     /// Only after [`ChangeError::Unknown`] and [`ChangeError::Deposed`] may the change still take
     /// effect.
-    pub async fn change_membership(
-        &self,
-        change: &MembershipChange,
+    pub fn change_membership<'a>(
+        &'a self,
+        change: &'a MembershipChange,
         is_forced: bool,
         deadline: Instant,
-    ) -> Result<AppliedChange, ChangeError> {
-        let _guard = self.lock_membership(deadline).await?;
-        let changed = self.execute_change(change, is_forced, deadline, steps).await?;
-        let change = &changed.plan.change;
-        tracing::info!(event = "members_changed", %change, "the members changed");
-        Ok(changed)
+    ) -> BoxFuture<'a, Result<AppliedChange, ChangeError>> {
+        Box::pin(async move {
+            let _guard = self.lock_membership(deadline).await?;
+            let changed = self.execute_change(change, is_forced, deadline, steps).await?;
+            let change = &changed.plan.change;
+            tracing::info!(event = "members_changed", %change, "the members changed");
+            Ok(changed)
+        })
     }
 
     /// Admits a node as a learner. `format` is the newest one that it knows.

@@ -190,17 +190,19 @@ impl Bootstrapper {
     ///
     /// # Errors
     /// Returns an error if waiting cannot help: see [`BootstrapError`].
-    pub async fn acquire_identity(
-        &self,
-        restore: Option<&dyn Restore>,
-    ) -> Result<Identity, BootstrapError> {
-        let mut joined = self.joined.subscribe();
-        // All branches are cancel-safe: what `find_cluster` has done is on disk or can be repeated,
-        // and `wait_for` has no side effects.
-        tokio::select! {
-            found = self.find_cluster(restore) => found,
-            assigned = assigned_identity(&mut joined) => Ok(assigned),
-        }
+    pub fn acquire_identity<'a>(
+        &'a self,
+        restore: Option<&'a dyn Restore>,
+    ) -> futures_util::future::BoxFuture<'a, Result<Identity, BootstrapError>> {
+        Box::pin(async move {
+            let mut joined = self.joined.subscribe();
+            // All branches are cancel-safe: what `find_cluster` has done is on disk or can be repeated,
+            // and `wait_for` has no side effects.
+            tokio::select! {
+                found = self.find_cluster(restore) => found,
+                assigned = assigned_identity(&mut joined) => Ok(assigned),
+            }
+        })
     }
 
     async fn find_cluster(

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bitacora_config::JoinAs;
 use bitacora_types::{NodeUrl, Position, RaftId};
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 
 use super::disk_state::DATA_CORRUPT_MESSAGE;
@@ -33,26 +34,28 @@ impl Bootstrapper {
     /// For a member that cannot start because its data is corrupt. Waits until the cluster works
     /// without it, and returns whether it rejoins or was removed. `None` if it knows no other
     /// member.
-    pub async fn wait_for_rejoin(
-        &self,
-        identity: &Identity,
-        corruption: &str,
-    ) -> Option<RemovalReason> {
-        let met = identity.members.iter().filter(|member| member.node != identity.node);
-        let urls = met.map(|member| member.url.clone()).chain(configured_peer_urls(&self.config));
-        let urls: Vec<_> = urls.collect::<BTreeSet<_>>().into_iter().collect();
-        if urls.is_empty() {
-            return None;
-        }
-        tracing::error!(event = "corrupt", "{corruption}");
-        // Nobody can tell from a corrupt log what the member had acknowledged.
-        let request = rejoin_request(identity, None);
-        let mut pause = BACKOFF_MIN;
-        loop {
-            let mut reasons = Vec::new();
-            for url in self.probe_peer_urls(&urls).await {
-                let response = self.send_to_leader(&url, &request).await;
-                let reason = match &response {
+    pub fn wait_for_rejoin<'a>(
+        &'a self,
+        identity: &'a Identity,
+        corruption: &'a str,
+    ) -> BoxFuture<'a, Option<RemovalReason>> {
+        Box::pin(async move {
+            let met = identity.members.iter().filter(|member| member.node != identity.node);
+            let urls =
+                met.map(|member| member.url.clone()).chain(configured_peer_urls(&self.config));
+            let urls: Vec<_> = urls.collect::<BTreeSet<_>>().into_iter().collect();
+            if urls.is_empty() {
+                return None;
+            }
+            tracing::error!(event = "corrupt", "{corruption}");
+            // Nobody can tell from a corrupt log what the member had acknowledged.
+            let request = rejoin_request(identity, None);
+            let mut pause = BACKOFF_MIN;
+            loop {
+                let mut reasons = Vec::new();
+                for url in self.probe_peer_urls(&urls).await {
+                    let response = self.send_to_leader(&url, &request).await;
+                    let reason = match &response {
                     Ok(ControlResponse {
                         retry_reason: None,
                         membership: Some(standing),
@@ -83,16 +86,17 @@ impl Bootstrapper {
                     }
                     response => retry_reason(response),
                 };
-                reasons.push(format!("{url}: {reason}"));
-            }
-            self.report_progress(&format!(
-                "{DATA_CORRUPT_MESSAGE}. It joins again by itself with an empty disk when the \
+                    reasons.push(format!("{url}: {reason}"));
+                }
+                self.report_progress(&format!(
+                    "{DATA_CORRUPT_MESSAGE}. It joins again by itself with an empty disk when the \
                  cluster works without it: {}",
-                reasons.join("; ")
-            ));
-            tokio::time::sleep(pause).await;
-            pause = pause.saturating_mul(2).min(BACKOFF_MAX);
-        }
+                    reasons.join("; ")
+                ));
+                tokio::time::sleep(pause).await;
+                pause = pause.saturating_mul(2).min(BACKOFF_MAX);
+            }
+        })
     }
 }
 

@@ -1,0 +1,211 @@
+//! The list of the commands of this crate, with their help texts.
+
+use futures_util::future::LocalBoxFuture;
+
+use crate::error::CliError;
+use crate::exit::{Exit, run_until_signal};
+use crate::options::{ClientArgs, OutputArgs};
+use crate::{
+    bench, cluster, doctor, export, fault, import, kv, lease, lock, log, login, secret, status,
+    token, verify, watch,
+};
+
+// Not a doc comment: clap would take it for the description of the whole program.
+#[derive(Debug, clap::Subcommand)]
+pub enum ClientCommand {
+    /// Set a key
+    ///
+    /// Prints the index of the write, and how many nodes have it on disk. --receipt shows each
+    /// node.
+    ///
+    /// Example: bitacora put colour blue
+    ///
+    /// Example: bitacora put photo --file photo.jpg --acks all --receipt
+    #[command(visible_alias = "set")]
+    Put(kv::PutArgs),
+    /// Print the value of a key
+    ///
+    /// Prints the raw value, without a trailing newline. With -o json it prints the value
+    /// with its key, index and version.
+    ///
+    /// Example: bitacora get photo > photo.jpg
+    Get(kv::GetArgs),
+    /// Delete a key, or all keys with a prefix
+    ///
+    /// It is not an error if the key does not exist.
+    ///
+    /// Example: bitacora del colour
+    ///
+    /// Example: bitacora del --prefix app/
+    Del(kv::DelArgs),
+    /// Set several keys atomically from a JSON object
+    ///
+    /// The object becomes one log entry. Each field sets one key.
+    ///
+    /// Example: bitacora write '{"from":"10","to":"20"}'
+    Write(kv::JsonWriteArgs),
+    /// Run a conditional transaction on several keys
+    ///
+    /// `if` lists the conditions, `then` the operations if all of them hold, `else` those if not.
+    /// Then the exit code is 5.
+    ///
+    /// Example: bitacora txn '{"if":[{"key":"a","value":"1"}],"then":[{"key":"a","value":"2"}]}'
+    Txn(kv::JsonWriteArgs),
+    /// List keys in order, with their values
+    ///
+    /// Example: bitacora list app/ --limit 20
+    List(kv::ListArgs),
+    /// Write the keys with a prefix to stdout, for `bitacora import`
+    ///
+    /// One JSON object per line, with the bytes, content type and TTL of a key. All keys are read
+    /// at one index.
+    ///
+    /// Example: bitacora export app/ > app.ndjson
+    Export(export::ExportArgs),
+    /// Write the keys of an export to the cluster
+    ///
+    /// Reads and checks the whole export first, and then writes the keys that differ. The exit code
+    /// is not 0 if any line fails.
+    ///
+    /// Example: bitacora export app/ --at 10m | bitacora import - --prune
+    Import(import::ImportArgs),
+    /// Show who changed what, when, and what it was before
+    ///
+    /// Prints the newest records, the oldest of them first. A write that was rejected or repeated
+    /// says so. A token sees only the keys that it may read.
+    ///
+    /// Example: bitacora log --key app/price --since 1d --diff
+    ///
+    /// Example: bitacora log --follow
+    Log(log::LogArgs),
+    /// Revert one write
+    ///
+    /// Puts all keys of that write back, atomically. If one of them has changed since, nothing is
+    /// written.
+    ///
+    /// Example: bitacora undo 42 --dry-run
+    Undo(log::UndoArgs),
+    /// Discard the older history for ever
+    ///
+    /// Afterwards no client can read or undo these records, or read the keys as they were before
+    /// them. Current keys do not change. Needs the right admin.
+    ///
+    /// A later record still shows the value that it has replaced. So to hide a secret, delete its
+    /// key and pass the index of that delete. The bytes may stay on disk: see SECURITY.md.
+    ///
+    /// Example: bitacora discard --until 42
+    Discard(log::DiscardArgs),
+    /// Watch keys for changes
+    ///
+    /// Fails over to another node if needed, without missing or repeating a change.
+    ///
+    /// Example: bitacora watch app/ --state
+    Watch(watch::WatchArgs),
+    /// Show the change history of a key
+    ///
+    /// Example: bitacora history colour
+    History(watch::HistoryArgs),
+    /// Grant, renew, revoke and list leases, whose keys expire without keep-alives
+    ///
+    /// Example: bitacora put worker/7 busy --lease "$(bitacora lease grant 30s)"
+    Lease(lease::LeaseArgs),
+    /// Run a command while holding a distributed lock
+    ///
+    /// Acquires the lock, runs the command, and returns its exit code. If the lock is lost, for
+    /// example because the cluster cannot be reached, the command is killed.
+    ///
+    /// Example: bitacora lock deploy -- ./deploy.sh
+    Lock(lock::LockArgs),
+    /// Show a table of the nodes: leader, lag and fault tolerance
+    ///
+    /// The exit code is 0 while the cluster accepts writes, else 1.
+    Status(ClientArgs),
+    /// List, promote, remove and replace members, or transfer leadership
+    Cluster(cluster::ClusterArgs),
+    /// Explain what is wrong with a running cluster, and what to do
+    #[command(after_help = doctor::EXIT_CODES_HELP)]
+    Doctor(ClientArgs),
+    /// Exit with 0 if one node is ready, for container health checks
+    ///
+    /// Queries the node at port 5000, or the first responding node of --url. Intended for container
+    /// and service manager health checks.
+    ///
+    /// Example: bitacora probe live
+    Probe(status::ProbeArgs),
+    /// Generate or rotate the cluster secret, and print its CA or admin token
+    ///
+    /// With a secret, nodes use TLS between each other, and clients need TLS and a token. These
+    /// commands work offline.
+    ///
+    /// Example: bitacora secret new --file cluster.secret
+    Secret(secret::SecretArgs),
+    /// Create, list, renew, rotate and revoke client tokens
+    ///
+    /// Example: bitacora token create ci --write app/
+    Token(token::TokenArgs),
+    /// Save node URLs and a token for later commands
+    ///
+    /// Reads the token from stdin, or derives the admin token from --secret, and validates it
+    /// first.
+    ///
+    /// Example: bitacora login host1:5000 host2:5000 --ca ca.pem < token
+    ///
+    /// Example: bitacora login host1:5000 --secret cluster.secret
+    Login(login::LoginArgs),
+    /// Remove the URLs and token saved by `bitacora login`
+    ///
+    /// Example: bitacora logout
+    Logout(OutputArgs),
+    /// Inject a fault into a node that was started with --enable-faults
+    ///
+    /// Every fault is temporary. Do not use this on a cluster with important data.
+    Fault(fault::FaultArgs),
+    /// Benchmark the throughput and latency of a cluster
+    Bench(bench::BenchArgs),
+    /// Send test traffic, and check that the responses are linearizable
+    ///
+    /// Sends reads and writes to all nodes, records the responses, and checks them against the
+    /// guarantees of bitacora.
+    Verify(Box<verify::VerifyArgs>),
+}
+
+impl ClientCommand {
+    /// Runs the command, and returns its exit code.
+    ///
+    /// The future is boxed, because Rust compiles an `async fn` in the crate that awaits it, and the
+    /// crate of the node is optimised for speed.
+    pub fn run(self) -> LocalBoxFuture<'static, Result<Exit, CliError>> {
+        Box::pin(self.dispatch())
+    }
+
+    async fn dispatch(self) -> Result<Exit, CliError> {
+        match self {
+            Self::Put(args) => kv::put(args).await,
+            Self::Get(args) => kv::get(args).await,
+            Self::Del(args) => kv::del(args).await,
+            Self::Write(args) => kv::send_json_write("/write", args).await,
+            Self::Txn(args) => kv::send_json_write("/v1/txn", args).await,
+            Self::List(args) => kv::list(args).await,
+            Self::Export(args) => run_until_signal(export::export(args)).await,
+            Self::Import(args) => import::import(args).await,
+            Self::Log(args) => run_until_signal(log::print_log(args)).await,
+            Self::Undo(args) => log::undo(args).await,
+            Self::Discard(args) => log::discard(args).await,
+            Self::Watch(args) => run_until_signal(watch::watch(args)).await,
+            Self::History(args) => watch::history(args).await,
+            Self::Lease(args) => lease::lease(args).await,
+            Self::Lock(args) => lock::run_with_lock(args).await,
+            Self::Status(args) => status::status(args).await,
+            Self::Cluster(args) => cluster::cluster(args).await,
+            Self::Doctor(args) => doctor::doctor(args).await,
+            Self::Probe(args) => status::probe(args).await,
+            Self::Secret(args) => secret::secret(args),
+            Self::Login(args) => login::login(args).await,
+            Self::Logout(args) => login::logout(&args),
+            Self::Token(args) => token::token(args).await,
+            Self::Fault(args) => fault::fault(args).await,
+            Self::Bench(args) => bench::bench(args).await,
+            Self::Verify(args) => verify::verify(*args).await,
+        }
+    }
+}
