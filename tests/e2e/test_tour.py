@@ -14,6 +14,7 @@ since the last command. `…` stands for any text.
 """
 
 import contextlib
+import functools
 import os
 import pathlib
 import re
@@ -22,7 +23,7 @@ import subprocess
 
 import pytest
 
-from cluster import BINARY, ROOT, Up, eventually, free_ports
+from cluster import BINARY, ROOT, Up, bitacora, eventually, free_ports
 
 LINE_TIMEOUT_S = 60
 
@@ -197,9 +198,28 @@ def base_port():
     return free_ports(4)[0]
 
 
+@pytest.fixture
+def default_urls(monkeypatch, base_port):
+    """The README's commands use the default ports of the command line."""
+    monkeypatch.setenv("BITACORA_URL", ",".join(f"127.0.0.1:{base_port + n}" for n in range(3)))
+
+
+@pytest.mark.usefixtures("default_urls")
 def test_readme_and_tour(tmp_path, base_port):
     with Up(tmp_path, base_port) as cluster:
         follow(["README.md", "docs/guides/tour.md"], base_port, tmp_path, cluster)
+
+
+@pytest.mark.usefixtures("default_urls")
+def test_readme_after_a_restart(tmp_path, base_port):
+    def has_printed_hints(starts):
+        return (tmp_path / "up.log").read_text().count("Running:") == starts
+
+    for starts in (1, 2):
+        with Up(tmp_path, base_port) as cluster:
+            eventually("up prints its hints", functools.partial(has_printed_hints, starts))
+            follow(["README.md"], base_port, tmp_path)
+            bitacora("cluster", "transfer", "node3", "--url", cluster.urls[0])
 
 
 def test_spanish_guide(tmp_path, base_port):
