@@ -137,7 +137,7 @@ async fn fetch(raft: &Raft, member: &Member, repair: &mut Repair) -> Result<(), 
 async fn has_majority_applied(raft: &Raft, index: Index) -> bool {
     let mut ahead = Vec::new();
     for member in other_members(raft) {
-        // A member that fails does not count. The repair has just logged its error.
+        // A member that does not respond does not count.
         let response = call(raft, &member, &RecordsRequest::default()).await;
         if response.is_ok_and(|response| response.next_index > index.get()) {
             ahead.push(member.node);
