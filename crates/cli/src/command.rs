@@ -119,11 +119,13 @@ pub enum ClientCommand {
     /// Show a table of the nodes: leader, lag and fault tolerance
     ///
     /// The exit code is 0 while the cluster accepts writes, else 1.
+    #[command(mut_arg("timeout", doctor::short_default_timeout))]
     Status(ClientArgs),
     /// List, promote, remove and replace members, or transfer leadership
     Cluster(cluster::ClusterArgs),
     /// Explain what is wrong with a running cluster, and what to do
     #[command(after_help = doctor::EXIT_CODES_HELP)]
+    #[command(mut_arg("timeout", doctor::short_default_timeout))]
     Doctor(ClientArgs),
     /// Exit with 0 if one node is ready, for container health checks
     ///

@@ -18,8 +18,6 @@ use super::exit::Exit;
 use super::options::ClientArgs;
 use super::output::{self, OutputFormat};
 
-/// The timeout for one node, which queries the leader or, without a leader, all members.
-const NODE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 /// How long the other nodes may still take after one has named a leader.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -29,6 +27,11 @@ Exit codes of this command:
   0   ok
   1   warning: the cluster works, but the next failure may stop it
   2   critical: the cluster does not work, or no node responds";
+
+/// Lowers the default of `--timeout`. A node uses most of it to wait for a leader that hangs.
+pub fn short_default_timeout(timeout: clap::Arg) -> clap::Arg {
+    timeout.default_value("3s")
+}
 
 /// Prints the diagnosis with the next step for each problem.
 pub async fn doctor(args: ClientArgs) -> Result<Exit, CliError> {
@@ -48,12 +51,12 @@ pub async fn run_diagnosis(
     exit_code: fn(&Diagnosis) -> Exit,
 ) -> Result<Exit, CliError> {
     let request = Request::new(Method::GET, "/v1/cluster/doctor");
-    let request = request.timeout(args.timeout.min(NODE_TIMEOUT_MAX));
+    let request = request.timeout(args.timeout);
     if let Some(exit_code) = args.print_curl_if_requested(&request)? {
         return Ok(exit_code);
     }
     let client = args.client()?;
-    let (mut views, unresponsive) = query_all_nodes(&client, &request).await?;
+    let (mut views, unresponsive) = query_all_nodes(&client, &request, args.timeout).await?;
     let Some((diagnosis, text)) = take_best_diagnosis(&mut views) else {
         report_no_diagnosis(&unresponsive.join("\n  "), args.output);
         return Ok(exit_code(&Diagnosis::default()));
@@ -82,9 +85,13 @@ pub async fn run_diagnosis(
 
 /// The diagnosis of each node, and why the other nodes sent none. Does not wait for a node that
 /// hangs once another node has named a leader. It is an error if the token allows no diagnosis.
-async fn query_all_nodes(client: &Client, request: &Request) -> Result<NodeDiagnoses, Error> {
+async fn query_all_nodes(
+    client: &Client,
+    request: &Request,
+    timeout: Duration,
+) -> Result<NodeDiagnoses, Error> {
     let query = async |url: String| {
-        let client = client.with_urls([&url], request.timeout.unwrap_or(NODE_TIMEOUT_MAX));
+        let client = client.with_urls([&url], timeout);
         let response = async { client?.send(request).await };
         (url, response.await)
     };
