@@ -170,7 +170,7 @@ def state(dashboard):
     dashboard.graph(
         "History age",
         "How far back watches can resume and reads can go. Kubernetes needs five minutes. The history "
-        "gets shorter at history_max_bytes, or when the disk is nearly full.",
+        "gets shorter at history_max_bytes or history_max_age.",
         [
             Query(
                 f"time() - (bitacora_history_start_timestamp_seconds{{{NODE}}} > 0)",

@@ -87,7 +87,7 @@ fn numeric_options(config: &Config) -> [(&'static str, u128); 18] {
         ("snapshot_log_bytes", log.snapshot_log_bytes.into()),
         ("log_keep_bytes", log.keep_bytes.into()),
         ("history_max_bytes", log.history_max_bytes.into()),
-        ("history_max_age", log.history_max_age.as_millis()),
+        ("history_max_age", log.history_max_age.unwrap_or_default().as_millis()),
         ("disk_reserve_bytes", log.disk_reserve_bytes.into()),
         ("body_max_bytes", limits.body_max_bytes.into()),
         ("memory_max_bytes", limits.memory_max_bytes.into()),

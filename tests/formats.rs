@@ -12,8 +12,9 @@ use bitacora_state::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, Txn, TxnKind, TxnOp,
 };
 use bitacora_state::command::{
-    Command, Cutoff, DecodeError, Expiry, Format, NewToken, Precondition, Principal, Proposal,
-    TokenChange, TokenExpiry, UnsupportedFormat, decode_proposal, encode_proposal,
+    Command, Cutoff, DecodeError, Expiry, Format, HistoryLimit, NewToken, Precondition, Principal,
+    Proposal, Retention, TokenChange, TokenExpiry, UnsupportedFormat, decode_proposal,
+    encode_proposal,
 };
 use bitacora_state::{Action, EntryContent, HistoryItem, State, snapshot};
 use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Rights, Term, TokenId, Value};
@@ -219,6 +220,13 @@ fn golden_declarations() -> Vec<(&'static str, Proposal)> {
     ]
 }
 
+/// Format 14.
+fn golden_retention() -> (&'static str, Proposal) {
+    let cutoff = Cutoff { index: Index::new(1), unix_ms: 1_766_000_000_000 };
+    let retention = Retention { cutoff, changes_end: Index::new(0), limit: HistoryLimit::Age };
+    ("proposal-retention.bin", proposal(Command::Retention(retention)))
+}
+
 fn golden_state() -> State {
     state_after(format_12_proposals())
 }
@@ -234,7 +242,7 @@ fn state_after(proposals: impl Iterator<Item = (&'static str, Proposal)>) -> Sta
 }
 
 fn all_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
-    format_12_proposals().chain(golden_declarations())
+    format_12_proposals().chain(golden_declarations()).chain([golden_retention()])
 }
 
 fn format_12_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
@@ -271,8 +279,10 @@ fn snapshots_match_the_golden_files() {
     let full = golden_state();
     let empty = State::new();
     let declared = state_after(golden_declarations().into_iter());
+    let retained = state_after([golden_retention()].into_iter());
     let cases = [
-        ("snapshot.bin", &full, &b"extra"[..]),
+        ("snapshot-retention.bin", &retained, &b""[..]),
+        ("snapshot.bin", &full, b"extra"),
         ("snapshot-empty.bin", &empty, b""),
         ("snapshot-declared.bin", &declared, b""),
     ];
@@ -309,6 +319,16 @@ fn history_items_match_the_golden_file() {
 }
 
 #[test]
+fn the_record_of_a_retention_matches_the_golden_file() {
+    let state = state_after([golden_retention()].into_iter());
+    let item = state.current().history_item(1).unwrap();
+    let mut bytes = Vec::new();
+    item.encode(&mut bytes);
+    assert_eq!(bytes, golden("history-item-retention.bin", &bytes), "the bytes have changed");
+    assert_eq!(HistoryItem::decode(&bytes), Some(item));
+}
+
+#[test]
 fn the_state_hash_does_not_change() {
     assert_eq!(State::new().current().hash().to_string(), "4fa5f40173c55821d1ead2293aa76c21");
     assert_eq!(golden_state().current().hash().to_string(), "d6a02fdab585b2d63603f045a0749125");
@@ -326,10 +346,10 @@ fn decode_errors_identify_the_invalid_field() {
     assert_eq!(decode(&|bytes| bytes[1] = 99), DecodeError::UnknownKind(99));
     assert_eq!(decode(&|bytes| bytes[17] = 4), DecodeError::UnknownPrecondition(4));
     assert_eq!(decode(&|bytes| bytes.push(0)), DecodeError::TrailingBytes(1));
-    let newer = decode(&|bytes| bytes[0] = 14).to_string();
+    let newer = decode(&|bytes| bytes[0] = 15).to_string();
     assert_eq!(
         newer,
-        "the log has format 14, but this release reads only formats up to 13. Use a newer release"
+        "the log has format 15, but this release reads only formats up to 14. Use a newer release"
     );
 }
 

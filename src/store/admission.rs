@@ -30,6 +30,8 @@ const ABANDONED_MAX: Duration = Duration::from_mins(1);
 pub(super) struct InFlight<'a> {
     store: &'a Store,
     permit: Option<WorkPermit>,
+    /// See [`StateView::written_bytes`].
+    pub(super) written_bytes: u64,
 }
 
 impl InFlight<'_> {
@@ -108,7 +110,7 @@ impl Store {
             return Err(StoreError::ShuttingDown);
         }
         check_capacity()?;
-        Ok(InFlight { store: self, permit: Some(permit) })
+        Ok(InFlight { store: self, permit: Some(permit), written_bytes: bytes })
     }
 
     /// Refuses all further writes, because the node is shutting down.

@@ -65,6 +65,7 @@ macro_rules! error_codes {
 }
 
 error_codes! {
+    AmbiguousTime = 409 "ambiguous_time" "A clock was wrong, so this time has no certain index";
     BadAcks = 400 "bad_acks" "This value of acks= is not possible";
     BadFault = 400 "bad_fault" "The request for a fault is not valid";
     BadJson = 400 "bad_json" "The body is not the expected JSON";
@@ -147,9 +148,9 @@ pub enum StoreError {
     /// was proposed.
     #[error(
         "not enough disk space: {shortage}. Free this much on the file system of the data \
-         directory, but do not delete anything inside the data directory. While half of the \
-         reserve is free, you can also delete keys, but not undo that. Then writes resume \
-         automatically"
+         directory, but do not delete anything inside the data directory. Or give up the history up \
+         to an index, for good: bitacora discard --until INDEX. Deleted keys free their space only \
+         after a discard up to their delete. Writes then resume automatically"
     )]
     DiskFull { shortage: DiskShortage },
     /// Nothing was proposed.
@@ -266,11 +267,16 @@ pub enum StoreError {
     #[error("no key was changed. Index {0} cannot be undone: {1}")]
     Undo(Index, UndoError),
     #[error(
-        "the history of this node begins at index {first}{}. Older values are only in backups. \
+        "the history begins at index {first}{}. Older values are only in backups. \
          Read from a later index; a watch with state=true sends the current keys first",
         .first_unix_ms.map(|unix_ms| format!(", at {}", rfc3339(unix_ms))).unwrap_or_default()
     )]
     Compacted { first: Index, first_unix_ms: Option<u64> },
+    #[error(
+        "a leader's clock was wrong, so the records from index {first} to {last} may be before or \
+         after this time. Choose an index instead: bitacora log --since {first} --until {last}"
+    )]
+    AmbiguousTime { first: Index, last: Index },
     #[error(
         "{0}. The node repairs it if another member has it: try again, or ask another node. \
          Otherwise overwrite or delete the key, and run bitacora doctor"
@@ -341,6 +347,7 @@ impl From<ReadError> for StoreError {
             ReadError::Compacted { complete_from, oldest_unix_ms } => {
                 Self::Compacted { first: complete_from, first_unix_ms: oldest_unix_ms }
             }
+            ReadError::AmbiguousTime { first, last } => Self::AmbiguousTime { first, last },
             ReadError::Damaged(_) => Self::Damaged(error),
             ReadError::Removed => {
                 Self::Overloaded { what: "it has pruned old values that this read needs" }
@@ -392,6 +399,7 @@ impl StoreError {
             Self::LockHeld { .. } => (ErrorCode::LockHeld, NotApplied, None),
             Self::RecordNotFound(_) => (ErrorCode::RecordNotFound, NotApplied, None),
             Self::Undo(..) => (ErrorCode::UndoRefused, NotApplied, None),
+            Self::AmbiguousTime { .. } => (ErrorCode::AmbiguousTime, NotApplied, None),
             Self::Compacted { .. } => (ErrorCode::Compacted, NotApplied, None),
             Self::ReadTimeout { .. } | Self::Behind { .. } => {
                 (ErrorCode::Timeout, NotApplied, None)

@@ -266,17 +266,17 @@ impl Store {
 
     /// An index at which the keys were as at this time. Call [`Store::read_barrier`] first.
     pub fn index_at(&self, unix_ms: u64) -> Result<Index, ReadError> {
-        self.view().index_at(unix_ms)
+        self.view().index_at(unix_ms, self.wall_unix_ms())
     }
 
     /// The first entry that is not before this time, or else the next one.
     pub fn index_from(&self, unix_ms: u64) -> Result<Index, ReadError> {
-        self.view().index_from(unix_ms)
+        self.view().index_from(unix_ms, self.wall_unix_ms())
     }
 
     /// The first entry after this time, or else the next one.
     pub fn index_after(&self, unix_ms: u64) -> Result<Index, ReadError> {
-        self.view().index_after(unix_ms)
+        self.view().index_after(unix_ms, self.wall_unix_ms())
     }
 
     /// The current state, which later writes do not change. Call [`Store::read_barrier`] first.
@@ -430,8 +430,8 @@ impl Store {
         Ok(Box::pin(self.run_blocking(budget, deadline, read)).await??.0)
     }
 
-    /// Where the history begins without the record `last`, and those before it. Call
-    /// [`Self::read_barrier`] first.
+    /// Where the history begins without the record `last`, and those before it. It must be
+    /// applied here.
     pub async fn cutoff_after(
         &self,
         budget: &Budget,

@@ -6,6 +6,8 @@ use bitacora_admission::Budget;
 use bitacora_consensus::error::ProposeError;
 use bitacora_consensus::raft::CommittedProposal;
 use bitacora_os::lock;
+use bitacora_state::TxnAbort;
+use bitacora_state::command::txn::Txn;
 use bitacora_state::command::{Command, Format, Outcome, Principal, Proposal, StateGrowth};
 use bitacora_telemetry::metrics::WritePhase;
 use bitacora_telemetry::traces::TraceId;
@@ -132,6 +134,7 @@ impl Store {
             self.preload(command, options).await?;
         }
         let admitted = self.admit(command, options).await?;
+        let written_bytes = admitted.written_bytes;
         let cancels = matches!(command, Command::Cancel { .. });
         let proposal = self.build_proposal(options.principal.clone(), command.clone());
         // The write is in flight until enough voters have it, so a leadership transfer waits for
@@ -149,7 +152,7 @@ impl Store {
         lock(&self.inner.writers).record(
             &self.inner.metrics,
             options.budget.tenant(),
-            committed.bytes,
+            committed.bytes.max(written_bytes),
         );
         // Nodes that have this entry also have the earlier entry, which did the write.
         let original_position = match std::mem::replace(&mut committed.outcome, Outcome::Noop) {
@@ -186,6 +189,33 @@ impl Store {
             return Ok(receipt);
         }
         Err(StoreError::AcksMissing { receipt: Box::new(receipt) })
+    }
+
+    /// Runs a transaction that can only read. The receipt has the position of the state that it has
+    /// read, and no acknowledgements. Call [`Store::read_barrier`] first.
+    ///
+    /// # Errors
+    /// [`StoreError::TxnFailed`] if it exceeds a limit, and those of any read.
+    pub async fn read_txn(&self, txn: Txn, options: &WriteOptions) -> Result<Receipt, StoreError> {
+        let trace = options.trace.map(|trace| trace.trace);
+        let read = move |store: &Self| {
+            let view = store.view();
+            let result = view.dry_run_txn(&txn).map_err(|error| match error {
+                TxnAbort::Failed(error) => StoreError::TxnFailed(error),
+                TxnAbort::Unreadable(error) => error.into(),
+            })?;
+            Ok(Receipt {
+                position: view.applied().ok_or(StoreError::NoLeader)?,
+                outcome: Outcome::Txn(result),
+                is_duplicate: false,
+                acks: Vec::new(),
+                quorum: 0,
+                trace,
+                revision: view.revision(),
+                previous_revision: view.revision(),
+            })
+        };
+        Box::pin(self.run_blocking(&options.budget, options.deadline, read)).await?
     }
 
     /// Refuses a transaction that may need a damaged value.
@@ -256,7 +286,8 @@ impl Store {
         command: &Command,
     ) -> Result<(), StoreError> {
         let intake = self.inner.consensus.disks.write_capacity();
-        if matches!(intake.level, SpaceLevel::Enough) && !self.is_state_full() {
+        if (intake.level == SpaceLevel::Enough && !self.is_state_full()) || command.raises_cutoff()
+        {
             return Ok(());
         }
         // A repeated write changes nothing. It gets the outcome of the first one.

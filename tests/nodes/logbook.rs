@@ -136,8 +136,46 @@ fn discarded_records_are_gone_on_all_nodes_also_after_a_restart() {
 
     let node = &cluster.nodes[asked];
     let history_bytes = || node.metric("bitacora_history_size_bytes", "");
-    eventually("the tables are counted", WAIT_TIMEOUT, || (history_bytes() > 1400.0).then_some(()));
+    eventually("the tables are counted", WAIT_TIMEOUT, || {
+        write(node, &put("/v1/kv/other", rand::random::<[u8; 2000]>().to_vec()));
+        (history_bytes() > 1400.0).then_some(())
+    });
     let last = write(node, &put("/v1/kv/other", ""));
     write(node, &delete(format!("/v1/log?until={last}")));
     eventually("the tables are removed", WAIT_TIMEOUT, || (history_bytes() < 1400.0).then_some(()));
+}
+
+#[test]
+fn records_expire_on_all_nodes_of_an_idle_cluster() {
+    let cluster = Cluster::start(3, &["--history-max-age=1s"]);
+    let node = &cluster.nodes[0];
+    let secret = write(node, &put("/v1/kv/password", "hunter2"));
+    let last = write(node, &put("/v1/kv/password", "changed"));
+    for node in cluster.running() {
+        let log = eventually("only retention is left", WAIT_TIMEOUT, || {
+            let log = node.read_retained_log();
+            (log.first()?["index"].as_u64()? > last).then_some(log)
+        });
+        let cut = log.iter().find(|record| record["until"].as_u64() >= Some(last)).unwrap();
+        assert_eq!(
+            json!([cut["kind"], cut["limit"], cut["author"]]),
+            json!(["retention", "history_max_age", "system:cluster"])
+        );
+        node.send(&get(format!("/v1/kv/password?at={secret}"))).expect_status(410);
+    }
+    assert_eq!(node.send(&get("/v1/kv/password")).text(), "changed");
+}
+
+#[test]
+fn a_transaction_that_can_only_read_adds_no_record() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let written = write(node, &put("/v1/kv/price", "10"));
+    let read = r#"{"if":[{"key":"price","value":"9"}],"else":[{"op":"get","key":"price"}]}"#;
+    let receipt = node.send(&post("/v1/txn", read)).expect_status(200).json();
+    assert_eq!(
+        json!([receipt["index"], receipt["succeeded"], receipt["results"][0]["item"]["value"]]),
+        json!([written, false, "10"])
+    );
+    assert_eq!(write(node, &put("/v1/kv/price", "11")), written + 1);
 }

@@ -422,8 +422,9 @@ fn exceeding_the_file_size_limit_is_a_disk_error_and_not_a_fatal_signal() {
     let node = &cluster.nodes[0];
     // The log files fit the limit, but a snapshot does not. The node continues without a snapshot.
     limit_file_size(node, Some(5 * MIB));
+    let value = support::cluster::random_bytes(320 << 10);
     for number in 0..30 {
-        node.send(&put(format!("/v1/kv/long/{number}"), "v".repeat(320 << 10))).expect_status(200);
+        node.send(&put(format!("/v1/kv/long/{number}"), value.clone())).expect_status(200);
     }
     wait_for_log(node, "\"event\":\"snapshot_waits\"");
     node.send(&put("/v1/kv/colour", "blue")).expect_status(200);

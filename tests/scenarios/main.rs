@@ -54,6 +54,7 @@ mod panics;
 mod regressions;
 mod repeated_messages;
 mod restart;
+mod retention;
 mod retries;
 mod rust_client;
 mod secrets;

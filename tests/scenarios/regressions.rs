@@ -290,7 +290,7 @@ fn a_garbage_snapshot_is_refused_and_the_node_continues() {
     assert_all_accept_writes(&cluster);
     assert_eq!(terms(&cluster), before, "a node exited or an election began");
     let kept: Vec<_> = std::fs::read_dir(node.data_dir.join("state")).unwrap().collect();
-    assert_eq!(kept.len(), 1, "more than the manifest: {kept:?}");
+    assert_eq!(kept.len(), 2, "more than the manifest and its copy: {kept:?}");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use bitacora_types::VALUE_MAX_BYTES;
 use rand::distr::{Alphanumeric, SampleString};
 use rand::prelude::*;
 use serde_json::json;
-use support::cluster::{Cluster, LEAST_MEMORY, Node};
+use support::cluster::{Cluster, LEAST_MEMORY, Node, random_bytes};
 use support::http::{JsonStream, Request, StreamItem, delete, get, post, put};
 use support::{WAIT_TIMEOUT, eventually};
 
@@ -115,7 +115,7 @@ fn a_snapshot_replaces_an_entry_whose_damaged_value_no_member_has_any_more() {
     cluster.wait_all_caught_up();
     damage(&mut cluster.nodes[damaged], 1);
     let write_megabyte = |node: &Node| {
-        let written = node.send(&put("/v1/kv/hot", vec![7; 1 << 20])).expect_status(200);
+        let written = node.send(&put("/v1/kv/hot", random_bytes(1 << 20))).expect_status(200);
         written.field("index").as_u64().unwrap()
     };
     for key in 0..3 {

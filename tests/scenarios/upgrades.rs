@@ -5,11 +5,11 @@ use std::fs;
 
 use crate::fixtures::upgrades::checksums;
 use crate::support;
-use support::cluster::{Cluster, SLOW_ELECTIONS};
-use support::http::{get, put};
+use support::cluster::{Cluster, Node, SLOW_ELECTIONS};
+use support::http::{get, post, put};
 use support::load::WriteLoad;
 use support::process::command;
-use support::{BITACORA, WAIT_TIMEOUT};
+use support::{BITACORA, WAIT_TIMEOUT, eventually};
 
 #[test]
 fn a_directory_in_an_unsupported_format_is_refused_and_left_untouched() {
@@ -67,4 +67,47 @@ fn no_write_is_lost_in_a_rolling_upgrade_or_its_rollback() {
     }
     load.wait_for_acks(50, "after the rollback");
     support::history::check_history(&cluster, load.finish());
+}
+
+/// The nodes replay different parts of the log, with the entries that only the previous release wrote.
+#[test]
+#[ignore = "slow"]
+fn an_upgrade_keeps_all_records_on_nodes_whose_checkpoints_differ() {
+    let previous = std::env::var("BITACORA_TEST_PREVIOUS").unwrap_or_else(|_| BITACORA.into());
+    let run_previous = ["sh", "-c", "shift; exec \"$0\" \"$@\"", &previous];
+    let mut cluster = Cluster::unstarted(3, &SLOW_ELECTIONS);
+    for (node, entries) in cluster.nodes.iter_mut().zip(["7", "40", "100000"]) {
+        node.set_flag("--snapshot-entries", entries);
+        node.start_with_wrapper(&run_previous);
+    }
+    cluster.wait_until_ready();
+    let read = post("/v1/txn", r#"{"then":[{"op":"get","key":"k"}]}"#);
+    for number in 0..50 {
+        cluster.nodes[0].send(&put("/v1/kv/k", format!("{number:>999}"))).expect_status(200);
+        cluster.nodes[0].send(&read).expect_status(200);
+    }
+    cluster.wait_all_caught_up();
+    let before = cluster.nodes[0].read_log(0);
+    cluster.nodes.iter_mut().for_each(|node| assert_eq!(node.stop(), 0));
+
+    cluster.nodes.iter_mut().for_each(Node::start);
+    cluster.wait_until_ready();
+    cluster.wait_all_caught_up();
+    for node in cluster.running() {
+        assert!(node.read_log(0).starts_with(&before), "{} has other records", node.name);
+    }
+
+    // The limit applies to the old tables too.
+    for node in &mut cluster.nodes {
+        assert_eq!(node.stop(), 0);
+        node.set_flag("--snapshot-entries", "7");
+        node.set_flag("--history-max-bytes", "2KiB");
+        node.start();
+    }
+    cluster.wait_until_ready();
+    eventually("all nodes have the same, shorter history", WAIT_TIMEOUT, || {
+        cluster.nodes[0].send(&put("/v1/kv/k", "")).expect_status(200);
+        let logs: Vec<_> = cluster.running().map(Node::read_retained_log).collect();
+        (logs[0][0]["index"] != 0 && logs.iter().all(|log| log[0] == logs[0][0])).then_some(())
+    });
 }

@@ -146,7 +146,9 @@ impl LogReader {
     /// All nodes show the same bytes, and only a record that was applied has changes.
     fn check_record(&mut self, record: &Record, line: &[u8]) {
         let (text, hash) = (String::from_utf8_lossy(line), xxh3_64(line));
-        if *self.hashes.entry(record.index).or_insert(hash) != hash {
+        let mut items = record.changes.iter().flat_map(|it| it.prev.iter().chain([&it.item]));
+        let is_damaged = items.any(|item| item.damaged == Some(true));
+        if !is_damaged && *self.hashes.entry(record.index).or_insert(hash) != hash {
             self.report_violation(&format!("another node has shown another record: {text:.300}"));
         }
         if record.outcome != "applied" && !record.changes.is_empty() || record.time_ms == 0 {

@@ -29,6 +29,7 @@ mod disk_rollback;
 mod documents;
 mod etcd;
 mod gray_failures;
+mod history;
 mod host;
 mod invariants;
 mod large_messages;
@@ -68,7 +69,10 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 56] = [
+const REQUIRED_COUNTERS: [&str; 59] = [
+    "logbooks_compared",
+    "retentions_by_size",
+    "retentions_by_age",
     "large messages",
     "discards",
     "writes_undone",

@@ -308,7 +308,9 @@ impl Plan {
         config.log.snapshot_entries = self.snapshot_entries;
         config.log.keep_bytes = self.keep_bytes;
         config.log.cache_bytes = self.cache_bytes;
-        config.log.history_max_bytes = self.history_max_bytes;
+        // A minority has smaller limits, which must have no effect while the others are voters.
+        config.log.history_max_bytes = self.history_max_bytes / if at == 1 { 10 } else { 1 };
+        config.log.history_max_age = self.seed.is_multiple_of(7).then(|| ms(20_000));
         config.log.table_bytes = self.table_bytes;
         config.log.index_and_cache_bytes = 0;
         config.log.disk_reserve_bytes = self.segment_bytes * 2;

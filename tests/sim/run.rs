@@ -12,7 +12,7 @@ use bitacora_os::fake::TearPolicy;
 use bitacora_os::scope::SimulatedProcess;
 use bitacora_state::StateView;
 use bitacora_telemetry::Metrics;
-use bitacora_types::RaftId;
+use bitacora_types::{Index, RaftId};
 use bitacora_verify::{
     Action, Change, Condition, Consistency, History, Operation, Outcome, Scan, ScannedKey,
     VersionedValue, check_history,
@@ -93,6 +93,8 @@ pub struct Simulation {
     pub bit_flip: Option<BitFlip>,
     /// The table with a flipped bit, and its host, until the file is removed.
     pub damaged_table: Option<(usize, std::path::PathBuf)>,
+    /// The highest cutoff that a node has applied, or has acted on.
+    pub highest_cutoff: Index,
     /// An older copy of a node's disk.
     pub disk_image: Option<DiskImage>,
     /// The node whose disk has lost entries that the node had acknowledged.
@@ -232,6 +234,7 @@ impl Simulation {
             lost_disk: None,
             bit_flip: None,
             damaged_table: None,
+            highest_cutoff: Index::default(),
             disk_image: None,
             rolled_back: None,
             secrets: None,
@@ -331,6 +334,7 @@ impl Simulation {
             });
         }
         self.check_no_false_loss_reports();
+        self.check_cutoffs();
         self.handle_exits().await;
         let now = Instant::now();
         let crashed: Vec<_> = self.hosts.iter().map(|host| host.disk.has_crashed()).collect();
@@ -825,6 +829,7 @@ impl Simulation {
         // The leader may write entries of its own at any time, so the log is read up to these
         // views.
         let views = self.views(&members);
+        self.compare_logbooks(&views);
         let last = views.iter().map(index).max().unwrap_or(0);
         let mut parts = Vec::new();
         for reader in readers {

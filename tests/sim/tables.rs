@@ -14,6 +14,7 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::time::Instant;
 
+use crate::history::read_logbook;
 use crate::run::Simulation;
 
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
@@ -87,7 +88,7 @@ impl Simulation {
         }
     }
 
-    /// Reads all values on all members, until none is damaged.
+    /// Reads all values and records on all members, until none is damaged.
     pub async fn wait_for_repairs(&mut self) {
         let deadline = Instant::now() + REPAIR_TIMEOUT;
         loop {
@@ -97,12 +98,15 @@ impl Simulation {
                 // The cache would hide damage.
                 consensus.raft.storage().set_cache_bytes(0);
             }
-            let read = views.iter().try_for_each(read_values);
+            let read = views
+                .iter()
+                .try_for_each(|view| read_values(view).and_then(|()| read_logbook(view).map(drop)));
             if !views.is_empty() && read.is_ok() {
                 return;
             }
             if Instant::now() > deadline {
-                return self.report_violation(format!("a value was not repaired: {read:?}"));
+                return self
+                    .report_violation(format!("a value or a record is not readable: {read:?}"));
             }
             self.tick().await;
         }

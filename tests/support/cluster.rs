@@ -42,6 +42,13 @@ pub struct Node {
 /// A history of about 2 MiB.
 pub const SHORT_HISTORY: [&str; 2] = ["--history-max-bytes=2MiB", "--snapshot-log-bytes=1MiB"];
 
+/// A value that takes its length on disk, because it cannot be compressed.
+pub fn random_bytes(length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    rand::fill(&mut bytes[..]);
+    bytes
+}
+
 /// A write of long keys that take 1 MiB of the index. Large values would take almost none.
 pub fn index_filler(prefix: impl std::fmt::Display) -> Request {
     let pair = |number| (format!("{:x<3904}", format!("{prefix}/{number}")), "");
@@ -52,7 +59,7 @@ impl Node {
     /// With [`SHORT_HISTORY`]: overwrites the key `hot` until the entry `index` is pruned.
     pub fn prune_history(&self, index: u64) {
         eventually("the history is pruned", WAIT_TIMEOUT, || {
-            self.send(&http::put("/v1/kv/hot", vec![7; 1 << 20])).expect_status(200);
+            self.send(&http::put("/v1/kv/hot", random_bytes(1 << 20))).expect_status(200);
             (self.send(&get("/v1/history/none")).field("complete_from").as_u64()? > index)
                 .then_some(())
         });

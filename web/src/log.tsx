@@ -2,7 +2,7 @@
 
 import { diffLines } from 'diff';
 import { useState } from 'preact/hooks';
-import type { Change, LogRecord, Pair, Write } from './types';
+import type { Change, Item, LogRecord, Pair, Write } from './types';
 import { fetchJson, send, sleep, useAction, usePolling, withTimeout } from './api';
 import { preview, fromText, toText, decodeKey, decodeValue, sanitize } from './bytes';
 import { Field, ErrorNotice } from './components';
@@ -174,6 +174,7 @@ function describeAction({ kind, node, term, voters = [], undoes, action, name }:
         leader: t(`${node} leads in term ${term}`, `${node} lidera en el mandato ${term}`),
         membership: t(`the voters are ${names}`, `los votantes son ${names}`),
         upgrade: t('the nodes agree on a format', 'los nodos acuerdan un formato'),
+        retention: t('the oldest records are removed', 'se eliminan los registros más antiguos'),
         expiry: t('a lease expires', 'caduca una concesión'),
     };
     return kinds[kind] ?? [kind, action, name].filter(Boolean).join(' ');
@@ -217,7 +218,12 @@ const More = ({ row: { more } }: { row: Row }) =>
     more > 0 ? <div class="hint">{t(`and ${more} more`, `y ${more} más`)}</div> : null;
 
 function ChangeLine({ change }: { change: Change }) {
-    const value = (pair: Pair) => <bdi>{preview(decodeValue(pair), 60)}</bdi>;
+    const value = (item: Item) =>
+        item.damaged ? (
+            <em>{t('damaged on this node', 'dañado en este nodo')}</em>
+        ) : (
+            <bdi>{preview(decodeValue(item), 60)}</bdi>
+        );
     return (
         <div class="data">
             <span class="hint">{change.op}</span> <KeyLink pair={change} />
@@ -233,6 +239,7 @@ function ChangeLine({ change }: { change: Change }) {
 }
 
 function Diff({ change }: { change: Change }) {
+    if (change.damaged || change.prev?.damaged) return <ChangeLine change={change} />;
     const [before, after] = [change.prev, change].map((it) => it?.value ?? it?.value_base64 ?? '');
     const text = (value = '') => sanitize(value, DIFF_MAX_CHARS).replace(/([^\n])$/, '$1\n');
     const parts = diffLines(text(before), text(after), { timeout: 200 }) ?? [];

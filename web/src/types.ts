@@ -80,6 +80,8 @@ export interface Pair {
 
 export interface Item extends Pair {
     content_type?: string;
+    /** In the log: the node cannot read the value. */
+    damaged?: boolean;
     lease?: string;
     modify_index: number;
     version: number;

@@ -128,8 +128,10 @@ def item(document: Json, index: int = 0) -> Item:
     key = _data(document, "key").decode("utf-8", "surrogateescape")
     if document.get("op") == "delete":
         return Item(key, None, index, exists=False)
-    value = _decode(_data(document, "value"), document.get("content_type", ""))
-    return Item(key, value, document.get("modify_index", index))
+    index = document.get("modify_index", index)
+    if document.get("damaged"):
+        return Item(key, None, index)
+    return Item(key, _decode(_data(document, "value"), document.get("content_type", "")), index)
 
 
 def record(document: Json) -> Record:

@@ -153,7 +153,7 @@ pub struct Report {
     pub backup_error: Option<String>,
     /// How far back its history reaches; null if it has no changes.
     pub history_age_ms: Option<u64>,
-    /// Whether `history_max_bytes` or the free disk space limits that history.
+    /// Whether `history_max_bytes` limits that history.
     pub history_full: bool,
     /// Which tenant writes most, while it leads.
     #[serde(skip_serializing_if = "Option::is_none")]

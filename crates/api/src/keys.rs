@@ -31,6 +31,8 @@ pub struct Item {
     pub version: Option<u64>,
     /// The lease that the key is attached to.
     pub lease: Option<String>,
+    /// Only in the log and in `prev`: the value is missing, because this node cannot read it from its disk.
+    pub damaged: Option<bool>,
 }
 
 /// Some keys of a range, in order.

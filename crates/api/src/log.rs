@@ -18,8 +18,8 @@ pub struct Record {
     /// The name of a token, `cert:NAME`, `system:anonymous` or `system:cluster`.
     pub author: String,
     #[schemars(extend("enum" = [
-        "write", "undo", "expiry", "lease", "compaction", "discard", "read", "cancel", "upgrade",
-        "token", "leader", "membership",
+        "write", "undo", "expiry", "lease", "compaction", "discard", "retention", "read", "cancel",
+        "upgrade", "token", "leader", "membership",
     ]))]
     pub kind: String,
     #[schemars(extend("enum" = ["applied", "rejected", "duplicate"]))]
@@ -30,8 +30,10 @@ pub struct Record {
     pub duplicate_of: Option<u64>,
     /// The index that an `undo` reverts.
     pub undoes: Option<u64>,
-    /// The index of the last record that a `discard` removes.
+    /// The index of the last record that a `discard` or a `retention` removes.
     pub until: Option<u64>,
+    /// Why a `retention` removes them: `history_max_bytes` or `history_max_age`.
+    pub limit: Option<String>,
     pub idempotency_key: Option<String>,
     /// The new `leader`.
     pub node: Option<String>,

@@ -369,7 +369,7 @@ fn item_row(item: &Item) -> Vec<String> {
         format_key(item, 60),
         or_dash(item.modify_index),
         or_dash(item.version),
-        format_value(item.value.as_deref(), item.value_base64.as_deref(), 60),
+        format_value(item, 60),
     ]
 }
 
@@ -383,11 +383,15 @@ pub fn format_key(item: &Item, max: usize) -> String {
     }
 }
 
+/// Stands for a value that the node cannot read.
+pub const DAMAGED: &str = "<damaged on this node>";
+
 /// A value as text. Binary values are shown as their size.
-pub fn format_value(text: Option<&str>, base64: Option<&str>, max: usize) -> String {
-    match (text, base64) {
+pub fn format_value(item: &Item, max: usize) -> String {
+    match (&item.value, &item.value_base64) {
         (Some(text), _) => escape_and_truncate(text, max),
         (None, Some(base64)) => output::describe_binary(decoded_length(base64)),
+        (None, None) if item.damaged == Some(true) => DAMAGED.to_owned(),
         (None, None) => "-".to_owned(),
     }
 }
@@ -414,6 +418,9 @@ fn describe_receipt(receipt: &Receipt) -> Option<String> {
 fn format_receipt(receipt: &Receipt, effect: Option<String>, has_table: bool) -> String {
     let Receipt { index, term, voters, .. } = receipt;
     let effect = effect.map(|effect| format!(", {effect}")).unwrap_or_default();
+    if receipt.acks.is_empty() {
+        return format!("read at index {index}, term {term}{effect}");
+    }
     let durable = receipt.acks.iter().filter(|ack| ack.state == "durable").count();
     let line =
         format!("index {index}, term {term}{effect}, on disk on {durable} of {voters} voters");

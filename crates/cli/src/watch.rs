@@ -130,5 +130,5 @@ fn format_item(index: u64, time_ms: Option<u64>, item: &Item, op: &str) -> Strin
 }
 
 fn format_item_value(item: &Item) -> String {
-    format_value(item.value.as_deref(), item.value_base64.as_deref(), 60)
+    format_value(item, 60)
 }

@@ -203,7 +203,8 @@ pub struct LogConfig {
     pub table_bytes: u64,
     /// 0: a share of the volume.
     pub history_max_bytes: u64,
-    pub history_max_age: Duration,
+    /// `None`: only its size limits the history.
+    pub history_max_age: Option<Duration>,
 }
 
 /// Limits for clients.
@@ -328,7 +329,7 @@ impl Default for LogConfig {
             index_and_cache_bytes: 1152 << 20,
             table_bytes: 16 << 20,
             history_max_bytes: 0,
-            history_max_age: Duration::from_hours(30 * 24),
+            history_max_age: None,
         }
     }
 }

@@ -248,13 +248,16 @@ pub const OPTIONS: &[OptionSpec] = &[
          new keys are refused with 507. Values above 256 bytes are on disk, and their cache uses \
          what the index leaves free. Connections and requests may take a fifth. 0: the memory \
          limit of the node's cgroup, or without one 30 % of the machine's memory."),
-    row("history_max_age", "\"30d\"", "DURATION",
-        Time(1, u64::MAX, |draft, time| draft.log.history_max_age = time),
-        "Older changes are pruned from the history."),
+    row("history_max_age", "\"0s\"", "DURATION",
+        Time(0, u64::MAX, |draft, time| {
+            draft.log.history_max_age = Some(time).filter(|time| !time.is_zero());
+        }),
+        "Older records are removed from the history, with the values that they have replaced. 0s: \
+         only its size limits the history."),
     row("history_max_bytes", "0", "SIZE",
         Size(0, u64::MAX, |draft, n| draft.log.history_max_bytes = n),
-        "Disk space for the history and its old values. Beyond it, or if the disk gets full, the \
-         oldest changes are pruned. 0: a fifth of the volume, but at most 4 GiB."),
+        "Disk space for the history and its old values. Beyond it, the oldest records are removed. \
+         The largest record of the last day does not count. 0: a fifth of the volume, but at most 4 GiB."),
     row("http_threads", "0", "threads", Number(0, 64, |draft, n| draft.http_threads = n),
         "Number of threads that serve client connections. 0: the number of cores minus two, and \
          at most one for each 256 MiB of memory_max_bytes, because more could exceed that limit. \

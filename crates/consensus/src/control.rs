@@ -14,7 +14,7 @@ use bitacora_types::{NodeName, NodeUrl};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::followers::DiskSpace;
+use super::followers::{DiskSpace, HistoryLimits};
 use super::identity::MemberRecord;
 
 /// Timeout of a request.
@@ -53,8 +53,13 @@ pub(crate) enum ControlRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         address: Option<ReportedAddress>,
     },
-    /// From a leader: how much space does your disk have?
-    DiskSpace { cluster_id: String },
+    /// From a leader: how much space does your disk have? The history before the index `cutoff` may
+    /// be removed.
+    DiskSpace {
+        cluster_id: String,
+        #[serde(default)]
+        cutoff: u64,
+    },
     /// From a new leader: if you led in this term, what was left of the leases from this id on?
     RemainingLeases { cluster_id: String, term: u64, from: u64 },
     /// This is what I know about all disks. What do you know? Asked by a node that has just
@@ -148,7 +153,7 @@ impl ControlRequest {
     pub(crate) fn required_cluster(&self) -> Option<&str> {
         match self {
             Self::Hello | Self::Join { .. } => None,
-            Self::DiskSpace { cluster_id }
+            Self::DiskSpace { cluster_id, .. }
             | Self::Admit { cluster_id, .. }
             | Self::Promote { cluster_id, .. }
             | Self::TransferLeadership { cluster_id, .. }
@@ -216,6 +221,9 @@ pub(crate) struct ControlResponse {
     /// The disk space of the responding node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) disk: Option<DiskSpace>,
+    /// How much history the responding node wants to keep.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) history_limits: Option<HistoryLimits>,
     /// The leases that the responding node had as a leader.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) leases: Vec<LeaseRecord>,
@@ -259,6 +267,7 @@ impl ControlResponse {
             members: Vec::new(),
             membership: None,
             disk: None,
+            history_limits: None,
             leases: Vec::new(),
             format: Format::NEWEST.get(),
             durability: None,

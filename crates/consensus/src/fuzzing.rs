@@ -109,6 +109,7 @@ pub fn fuzz_state_machine(bytes: &[u8]) {
                 | Command::Idempotent { .. }
                 | Command::Cancel { .. }
                 | Command::Discard(_)
+                | Command::Retention(_)
                 | Command::Token(_) => 0,
             };
             assert!(given <= encoded.len(), "keys and values are no longer than the proposal");

@@ -5,6 +5,7 @@
 //! | `transcript` | log lines about writes, responses, votes and lost peers |
 //! | `raft` | openraft over the log, the state and the network |
 //! | `disk_space` | what a leader may accept, given the space on all disks; frees space |
+//! | `retention` | when a leader proposes to remove old history |
 //! | `leadership` | when a leader transfers leadership, and when a follower campaigns |
 //! | `members` | bootstrap; how nodes join, move, vote and leave |
 //! | `archive` | backups, and a new cluster from a backup |
@@ -42,6 +43,7 @@ pub mod members;
 mod monitor;
 pub mod raft;
 mod repair;
+mod retention;
 pub mod spans;
 mod status;
 pub mod transcript;
@@ -160,7 +162,7 @@ impl Consensus {
             let can_campaign = !identity.has_log;
             let data_dir = config.node.data_dir;
             let raft = Raft::start(Arc::new(context), wal, &data_dir, can_campaign).await?;
-            let disks = DiskSpaceMonitor::new(raft.clone(), data_dir, &config.log);
+            let disks = DiskSpaceMonitor::new(raft.clone(), data_dir.clone(), &config.log);
             let leadership = Leadership::new(raft.clone(), disks.clone());
             let cluster =
                 Cluster::new(raft.clone(), disks.clone(), leadership.clone(), identity, advertised);
@@ -171,6 +173,7 @@ impl Consensus {
             // This must follow the last `await`. It makes the other members check this node's address,
             // and this node can respond to them only after `start` has returned.
             consensus.cluster.spawn_tasks();
+            consensus.spawn_retention_task(data_dir);
             consensus.leadership.spawn_disk_monitor();
             consensus.leadership.spawn_link_monitor();
             if config.is_preferred_leader {

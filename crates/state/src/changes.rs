@@ -152,13 +152,6 @@ impl ChangeHistory {
         self.list.binary_search_by(compare).unwrap_or_else(|offset| offset)
     }
 
-    /// The first item after this time, and whether an earlier one is kept. The clocks of
-    /// different leaders may disagree: then it is one of the items around that time.
-    pub(super) fn first_after(&self, unix_ms: u64) -> (Option<&HistoryItem>, bool) {
-        let offset = self.partition_point(|item| item.header().wall_unix_ms <= unix_ms);
-        (self.list.get(offset).map(|(item, _)| item), offset > 0)
-    }
-
     /// The index after the last change before the entry `index`, if that is known.
     pub(super) fn changes_end_before(&self, index: Index) -> Option<Index> {
         let next = self.list.get(self.partition_point(|item| item.index() < index));

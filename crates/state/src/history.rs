@@ -14,7 +14,6 @@ use crate::kv::StateView;
 use crate::record::HistoryItem;
 use crate::stored_history::StoredHistory;
 use crate::tables::{HistorySpan, ReadError, Tables};
-use crate::values::Load;
 
 /// Looking up a key in the index takes about as long as scanning this many changes.
 const SCANNED_PER_LOOKUP: usize = if cfg!(test) { 1 } else { 8 };
@@ -38,10 +37,10 @@ pub struct PinMark {
 impl StateView {
     /// The index of the oldest record, or else of the next one.
     pub fn records_start(&self) -> Index {
-        self.unpruned_start().max(self.discarded.index)
+        self.unpruned_start().max(self.cutoff().index)
     }
 
-    /// The same, including the discarded records that this node has not pruned yet.
+    /// The same, including the records before the cutoff that this node has not pruned yet.
     fn unpruned_start(&self) -> Index {
         let Some(tables) = &self.values.tables else { return self.changes.complete_from() };
         tables.history().first().map_or(tables.frontier().index, |span| span.indexes.start)
@@ -52,7 +51,9 @@ impl StateView {
         let start = self.unpruned_start();
         let stored = self.spans().first().map(|span| span.earlier_changes_end);
         let end = stored.or_else(|| self.changes_end_before(start)).unwrap_or(start);
-        end.min(start).max(self.discarded.index.min(self.changes.changes_end))
+        let discarded = self.discarded.index.min(self.changes.changes_end);
+        let retained = self.retention.map(|retention| retention.changes_end).unwrap_or_default();
+        end.min(start).max(discarded).max(retained)
     }
 
     /// The index after the last change before the entry `index`, if that entry is in memory.
@@ -60,22 +61,15 @@ impl StateView {
         self.changes.changes_end_before(index)
     }
 
-    /// The wall clock in the oldest record, in milliseconds since 1970.
+    /// The time from which no record is missing, in milliseconds since 1970. `None` if there is no
+    /// record.
     pub fn history_start_unix_ms(&self) -> Option<u64> {
-        let stored = self.spans().first().map(|span| span.first_unix_ms);
-        Some(stored.or_else(|| self.unflushed_unix_ms())?.max(self.discarded.unix_ms))
-    }
-
-    /// The wall clock in the oldest record that is not in a table yet.
-    pub fn unflushed_unix_ms(&self) -> Option<u64> {
-        Some(self.changes.get(self.changes.flushed)?.header().wall_unix_ms)
-    }
-
-    /// The wall clock in the newest record.
-    pub fn history_end_unix_ms(&self) -> Option<u64> {
-        let recent = self.changes.get(self.changes.end().checked_sub(1)?);
-        let recent = recent.map(|item| item.header().wall_unix_ms);
-        recent.or_else(|| Some(self.spans().last()?.last_unix_ms))
+        let cutoff = self.cutoff();
+        if cutoff.unix_ms > 0 && cutoff.index >= self.unpruned_start() {
+            return Some(cutoff.unix_ms);
+        }
+        let unflushed = || Some(self.changes.get(self.changes.flushed)?.header().wall_unix_ms);
+        self.spans().first().map(|span| span.first_unix_ms).or_else(unflushed)
     }
 
     /// The item with this number.
@@ -116,10 +110,12 @@ impl StateView {
         self
     }
 
-    /// The same view, which also reads the discarded records that are not pruned yet. Never for a client.
+    /// The same view, which also reads the records before the cutoff that are not pruned yet. Never
+    /// for a client.
     #[must_use]
     pub fn with_discarded(mut self) -> Self {
         self.discarded = Cutoff::default();
+        self.retention = None;
         self
     }
 
@@ -203,7 +199,7 @@ impl StateView {
     ) -> impl Iterator<Item = Result<KeyChange, ReadError>> {
         let flushed = self.changes.flushed;
         let unflushed = self.changes.of_key(key, flushed..self.changes.sequence(end).max(flushed));
-        let start = self.discarded.index;
+        let start = self.cutoff().index;
         let spans = self.spans().iter().rev().take_while(move |span| start < span.indexes.end);
         let spans = spans.filter(move |span| span.indexes.start < end);
         let stored = spans.map(move |span| self.stored()?.of_key(span, key, end)).flatten_ok();
@@ -275,34 +271,6 @@ impl StateView {
         }
         let next = self.first_changes(&key.into(), at.next())?.next().transpose()?;
         Ok(next.map(|change| change.before_ttl_ms))
-    }
-
-    /// The first entry after this time, by the clocks in the entries, or else the next one.
-    pub fn index_after(&self, unix_ms: u64) -> Result<Index, ReadError> {
-        if self.history_start_unix_ms().is_none_or(|start| unix_ms < start) {
-            // Any pruned record may be later than this time.
-            self.check_records_retained(Index::default())?;
-        }
-        let (recent, has_earlier) = self.changes.first_after(unix_ms);
-        let span = self.spans().iter().find(|span| span.last_unix_ms > unix_ms);
-        let Some(span) = span.filter(|_| !has_earlier) else {
-            return Ok(recent.map_or(self.next_index(), HistoryItem::index));
-        };
-        let is_before = |item: &HistoryItem| item.header().wall_unix_ms <= unix_ms;
-        Ok(self.history_item(self.stored()?.partition_point(span, is_before)?)?.index())
-    }
-
-    /// The first entry that is not before this time.
-    pub fn index_from(&self, unix_ms: u64) -> Result<Index, ReadError> {
-        if self.history_start_unix_ms() == Some(unix_ms) {
-            return Ok(self.records_start());
-        }
-        self.index_after(unix_ms.saturating_sub(1))
-    }
-
-    /// An index at which the keys were as at this time.
-    pub fn index_at(&self, unix_ms: u64) -> Result<Index, ReadError> {
-        Ok(self.index_after(unix_ms)?.previous().unwrap_or_default())
     }
 
     /// The revision after the entry `index`. If that is no longer known, `index`.

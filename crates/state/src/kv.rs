@@ -18,7 +18,7 @@ use super::dedup::DedupTable;
 use super::leases::Leases;
 use super::tokens::Tokens;
 use crate::command::txn::{KeyRange, KeySnapshot};
-use crate::command::{Cutoff, Format};
+use crate::command::{Cutoff, Format, Retention};
 use crate::entry_codec::REFERENCE_BYTES;
 use crate::tables::Frontier;
 use crate::values::Values;
@@ -117,6 +117,8 @@ pub struct StateView {
     pub(super) compacted_index: Index,
     /// Older records are not readable, even if a table still has them.
     pub(super) discarded: Cutoff,
+    /// The last one that has raised the cutoff.
+    pub(super) retention: Option<Retention>,
     pub(super) changes: ChangeHistory,
     pub(super) writes: DedupTable,
     pub(super) leases: Leases,
@@ -232,11 +234,6 @@ impl StateView {
         self.compacted_index
     }
 
-    /// The index before which an administrator has discarded the history, or 0.
-    pub fn discarded_index(&self) -> Index {
-        self.discarded.index
-    }
-
     /// The hash of all keys and of `applied`. O(1).
     pub fn hash(&self) -> StateHash {
         let applied = self.applied.map(|at| (at.term.get(), at.index.get()));
@@ -252,7 +249,8 @@ impl StateView {
         out.put_u64_le(self.discarded.unix_ms);
         out.put_u64_le(self.changes.end());
         out.put_u64_le(self.values.next_id());
-        StateHash(self.total_digest().wrapping_add(xxh3_128(&header)))
+        let retention = self.retention.map_or(0, |retention| xxh3_128(&retention.to_bytes()));
+        StateHash(self.total_digest().wrapping_add(xxh3_128(&header)).wrapping_add(retention))
     }
 
     pub(super) fn total_digest(&self) -> u128 {

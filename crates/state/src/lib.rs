@@ -20,6 +20,7 @@
 mod changes;
 pub mod command;
 mod cost;
+mod cutoff;
 mod dedup;
 mod entry_codec;
 mod history;
@@ -33,6 +34,7 @@ mod record_scan;
 pub mod snapshot;
 mod stored_history;
 mod tables;
+mod times;
 mod tokens;
 mod txn;
 mod values;
@@ -40,6 +42,7 @@ mod view;
 
 pub use self::changes::{KeyChange, Sequence};
 pub use self::cost::BYTES_PER_COST_UNIT;
+pub use self::cutoff::PendingCutoff;
 pub use self::dedup::{DEDUP_WRITES_MAX, WriteRecord};
 pub use self::history::{PinMark, RangeItem, borrowed};
 pub use self::integrity::Corruption;
@@ -51,10 +54,11 @@ pub use self::record::{
 };
 pub use self::record_scan::{RecordPage, RecordScan};
 pub use self::tables::{Frontier, HistorySpan, KeyIndex, ReadError, Records, Tables};
+pub use self::times::CLOCK_SKEW_MAX_MS;
 pub use self::tokens::{DeclarationStatus, TOKENS_MAX, Token};
 pub use self::txn::TxnAbort;
 pub use self::values::{
-    DiscardValues, INLINE_VALUE_MAX_BYTES, LargeValue, Load, ValueSink, Values,
+    DiscardValues, INLINE_VALUE_MAX_BYTES, LargeValue, Load, Salvage, Salvaged, ValueSink, Values,
 };
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -162,6 +166,7 @@ impl State {
         let state = &mut self.current;
         state.advance_applied(at);
         state.compacted_index = at.index;
+        state.retention = None;
         let index = at.index.next();
         state.changes = ChangeHistory::new(Frontier { index, ..Frontier::default() }, index);
         state.values.first_id = state.iter().filter_map(|(_, it)| it.reference()).count() as u64;
@@ -278,6 +283,11 @@ impl State {
                 discarded.index = discarded.index.max(cutoff.index.min(source.index));
                 discarded.unix_ms = discarded.unix_ms.max(cutoff.unix_ms.min(source.wall_unix_ms));
                 self.current.writes.evict_results_before(discarded.index);
+                Outcome::Applied
+            }
+            Command::Retention(retention) => {
+                self.current.upgrade_format(command.format());
+                self.current.apply_retention(source.index, *retention);
                 Outcome::Applied
             }
         })

@@ -16,7 +16,7 @@ use bitacora_types::{
 
 use crate::changes::KeyChange;
 use crate::command::txn::{KeyRange, Txn, TxnKind, TxnOp, TxnResult};
-use crate::command::{Command, Format, Outcome, Proposal, TokenChange, TokenOutcome};
+use crate::command::{Command, Format, HistoryLimit, Outcome, Proposal, TokenChange, TokenOutcome};
 use crate::kv::StateView;
 
 /// What all items of a record have in common. It is the same on every node.
@@ -78,7 +78,9 @@ pub enum Action {
     Compaction,
     /// Discards the records before this index.
     Discard(Index),
-    /// A transaction that only reads.
+    /// Removes the records before this index, because the history has reached a limit.
+    Retention { first: Index, limit: HistoryLimit },
+    /// A transaction that only reads. Only 0.2.0 has proposed these.
     Read,
     /// Cancels the write with the id in the header.
     Cancel,
@@ -228,6 +230,7 @@ impl RecordHeader {
                 None,
                 Action::Expiry
                 | Action::Upgrade(_)
+                | Action::Retention { .. }
                 | Action::Token(TokenAction::Expire | TokenAction::Declare, _),
             ) => Author::Cluster,
             (None, _) => Author::Anonymous,
@@ -283,6 +286,9 @@ fn action(state: &StateView, command: &Command) -> Action {
         Command::Upgrade { format } => Action::Upgrade(*format),
         Command::Token(change) => token_action(state, change),
         Command::Discard(cutoff) => Action::Discard(cutoff.index),
+        Command::Retention(retention) => {
+            Action::Retention { first: retention.cutoff.index, limit: retention.limit }
+        }
     }
 }
 
@@ -304,7 +310,7 @@ fn txn_action(txn: &Txn) -> Action {
     }
 }
 
-fn token_action(state: &StateView, change: &TokenChange) -> Action {
+pub(crate) fn token_action(state: &StateView, change: &TokenChange) -> Action {
     let name = |id| state.token(id).map(|token| token.name.clone());
     match change {
         TokenChange::Create(new) => Action::Token(TokenAction::Create, Some(new.name.clone())),

@@ -11,7 +11,6 @@ use crate::command::txn::KeyRange;
 use crate::kv::StateView;
 use crate::record::HistoryItem;
 use crate::tables::{HistorySpan, ReadError};
-use crate::values::Load;
 
 /// A page ends after this much work, in items that are scanned in memory: some 10 ms.
 const COST_MAX: usize = if cfg!(test) { 40 } else { 1 << 18 };
@@ -44,7 +43,7 @@ pub struct RecordPage {
 }
 
 /// Entries that are all in one table, or else all in memory.
-type Part<'a> = (Range<Index>, Option<&'a HistorySpan>);
+pub(crate) type Part<'a> = (Range<Index>, Option<&'a HistorySpan>);
 
 #[derive(Default)]
 struct Progress {
@@ -107,7 +106,7 @@ impl StateView {
         Ok(unix_ms)
     }
 
-    fn parts(&self, indexes: Range<Index>) -> impl DoubleEndedIterator<Item = Part<'_>> {
+    pub(crate) fn parts(&self, indexes: Range<Index>) -> impl DoubleEndedIterator<Item = Part<'_>> {
         let boundary = self.changes.complete_from().clamp(indexes.start, indexes.end);
         let stored = self.spans().iter().map(move |span| {
             (span.indexes.start.max(indexes.start)..span.indexes.end.min(boundary), Some(span))

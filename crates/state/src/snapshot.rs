@@ -27,7 +27,7 @@ use super::dedup::WriteRecord;
 use super::kv::{KEY_OVERHEAD_BYTES, StateView};
 use super::leases::Lease;
 use super::tokens::Token;
-use crate::command::{Format, UnsupportedFormat};
+use crate::command::{Format, Retention, UnsupportedFormat};
 use crate::entry_codec::{self, HEADER_BYTES};
 use crate::{Frontier, Owner, ReadError, Values};
 
@@ -120,6 +120,7 @@ pub fn encode<'a>(
         .chain(tombstone_list(view).flat_map(number))
         .chain(number(view.compacted_index().get()))
         .chain([view.discarded.index.get(), view.discarded.unix_ms].into_iter().flat_map(number))
+        .chain(retention_field(view).map(|bytes| Section::Bytes(bytes.to_vec())))
         .chain([sequence, value_id, view.changes.changes_end.get()].into_iter().flat_map(number))
         .chain(once(Section::Bytes(view.hash().to_bytes().to_vec())))
         .chain(once(Section::Checksum));
@@ -137,6 +138,12 @@ fn tombstone_list(view: &StateView) -> impl Iterator<Item = u64> + Send {
     count.into_iter().chain(tombstones.iter().map(|id| id.get()))
 }
 
+/// The last retention or zeros, if the format has that field.
+fn retention_field(view: &StateView) -> Option<[u8; Retention::BYTES]> {
+    (view.format() >= Format::RETENTION)
+        .then(|| view.retention.map_or([0; Retention::BYTES], Retention::to_bytes))
+}
+
 /// Number of bytes that [`encode`] returns in total.
 pub fn encoded_len(view: &StateView, extra: &[u8], form: Form) -> u64 {
     let fixed = [
@@ -152,6 +159,7 @@ pub fn encoded_len(view: &StateView, extra: &[u8], form: Form) -> u64 {
         if form == Form::Backup { view.value_bytes() } else { view.inline_bytes },
         view.writes.content_bytes(),
         view.tokens.total_bytes(),
+        retention_field(view).map_or(0, |bytes| bytes.len() as u64),
     ];
     let fixed = fixed.into_iter().map(|(count, bytes)| count.saturating_mul(bytes));
     fixed.chain(content).fold(FRAME_BYTES, u64::saturating_add)

@@ -30,7 +30,7 @@ impl<'a> StoredHistory<'a> {
     }
 
     /// The first item of a table for which `is_before` is false.
-    pub(crate) fn partition_point(
+    fn partition_point(
         self,
         span: &HistorySpan,
         is_before: impl Fn(&HistoryItem) -> bool,

@@ -2,7 +2,7 @@
 //! implements this (`docs/adr/0039-values-and-history-on-disk.md`).
 
 use std::fmt;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, ValueRef};
 
@@ -22,6 +22,9 @@ pub enum ReadError {
         /// The time of the oldest record, in milliseconds since 1970.
         oldest_unix_ms: Option<u64>,
     },
+    /// These records may be before or after the time that was searched.
+    #[error("a clock was wrong, so the time is somewhere from index {first} to {last}")]
+    AmbiguousTime { first: Index, last: Index },
     /// The reader has outlived the history.
     #[error("the old data that this read needs was removed meanwhile, to free disk space")]
     Removed,
@@ -57,6 +60,8 @@ pub struct HistorySpan {
     pub first_unix_ms: u64,
     /// The wall clock of the last item.
     pub last_unix_ms: u64,
+    /// The wall clocks of all items are within this.
+    pub times: RangeInclusive<u64>,
 }
 
 /// Records that are read from disk while the iterator runs.

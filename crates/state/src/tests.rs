@@ -666,7 +666,7 @@ fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
             }
         }
         Command::Upgrade { .. } => Outcome::Noop,
-        Command::Discard(_) => Outcome::Applied,
+        Command::Discard(_) | Command::Retention(_) => Outcome::Applied,
         Command::Idempotent { .. } | Command::Cancel { .. } | Command::Token(_) => {
             unreachable!("the model has neither ids nor tokens")
         }

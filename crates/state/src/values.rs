@@ -182,6 +182,58 @@ pub trait Load {
     fn load(&self, values: &Values) -> Result<Self::Loaded, ReadError>;
 }
 
+/// An entry of the history whose value may be damaged.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Salvaged {
+    Intact(KeyEntry),
+    Damaged(KeyMetadata),
+}
+
+/// Loads an item without failing at a damaged value.
+#[derive(Debug, Clone)]
+pub struct Salvage(pub HistoryItem);
+
+impl KeyChange {
+    /// Like [`Load::load`], but a damaged value is no error.
+    pub fn salvage(&self, values: &Values) -> Result<KeyChange<Salvaged>, ReadError> {
+        self.try_map(|entry| match values.load(&self.key, entry) {
+            Err(ReadError::Damaged(_)) => Ok(Salvaged::Damaged(entry.metadata())),
+            loaded => loaded.map(Salvaged::Intact),
+        })
+    }
+
+    fn try_map<E>(
+        &self,
+        convert: impl Fn(&IndexEntry) -> Result<E, ReadError>,
+    ) -> Result<KeyChange<E>, ReadError> {
+        Ok(KeyChange {
+            index: self.index,
+            header: self.header.clone(),
+            key: self.key.clone(),
+            before: self.before.as_ref().map(&convert).transpose()?,
+            before_ttl_ms: self.before_ttl_ms,
+            after: self.after.as_ref().map(&convert).transpose()?,
+        })
+    }
+}
+
+impl Load for Salvage {
+    type Loaded = HistoryItem<Salvaged>;
+
+    fn content_bytes(&self) -> usize {
+        self.0.content_bytes()
+    }
+
+    fn load(&self, values: &Values) -> Result<Self::Loaded, ReadError> {
+        Ok(match &self.0 {
+            HistoryItem::Change(change) => HistoryItem::Change(change.salvage(values)?),
+            HistoryItem::Unchanged(header, key) => {
+                HistoryItem::Unchanged(header.clone(), key.clone())
+            }
+        })
+    }
+}
+
 impl Load for (Key, IndexEntry) {
     type Loaded = (Key, KeyEntry);
 
@@ -202,27 +254,15 @@ impl Load for KeyChange {
     }
 
     fn load(&self, values: &Values) -> Result<Self::Loaded, ReadError> {
-        let Self { index, ref header, before_ttl_ms, ref key, .. } = *self;
-        let load = |entry: Option<_>| entry.map(|entry| values.load(key, entry)).transpose();
-        let (before, after) = (load(self.before.as_ref())?, load(self.after.as_ref())?);
-        let (header, key) = (header.clone(), key.clone());
-        Ok(KeyChange { index, header, key, before, before_ttl_ms, after })
+        self.try_map(|entry| values.load(&self.key, entry))
     }
 }
 
-impl Load for HistoryItem {
-    type Loaded = HistoryItem<KeyEntry>;
-
-    fn content_bytes(&self) -> usize {
+impl HistoryItem {
+    /// Sum of the lengths of the key and the values.
+    pub fn content_bytes(&self) -> usize {
         let key_len = || self.key().map_or(0, |key| key.as_bytes().len());
         self.as_change().map_or_else(key_len, KeyChange::content_bytes)
-    }
-
-    fn load(&self, values: &Values) -> Result<Self::Loaded, ReadError> {
-        Ok(match self {
-            Self::Change(change) => HistoryItem::Change(change.load(values)?),
-            Self::Unchanged(header, key) => HistoryItem::Unchanged(header.clone(), key.clone()),
-        })
     }
 }
 

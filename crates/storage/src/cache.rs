@@ -1,12 +1,13 @@
 //! The cache of large values and of the indexes of tables. The page cache has the other blocks.
 
+use std::collections::BTreeMap;
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
+use bitacora_os::lock;
 use bitacora_state::LargeValue;
-use quick_cache::sync::DefaultLifecycle;
-use quick_cache::{OptionsBuilder, Weighter};
+use quick_cache::{Lifecycle, OptionsBuilder, Weighter};
 
 use crate::block::Block;
 
@@ -14,6 +15,10 @@ use crate::block::Block;
 const ESTIMATED_ITEMS: usize = 16_384;
 /// The rest is for items that were used only once.
 const HOT_SHARE: f64 = 0.8;
+/// From this size on, an allocation has its own pages, which any other size can reuse.
+const OWN_PAGES_MIN_BYTES: u64 = 16 << 10;
+/// The cache is cleared when its gaps take this part of its capacity.
+const GAPS_DIVISOR: u64 = 4;
 
 #[derive(PartialEq, Eq, Hash)]
 enum Key {
@@ -40,10 +45,53 @@ impl Weighter<Key, Item> for Memory {
     }
 }
 
+/// The gaps that removed values have left in the heap. The allocator keeps values of about one size
+/// together, so the remaining ones hold all pages that their size class has ever needed.
+#[derive(Clone, Default)]
+struct Gaps(Arc<Mutex<BTreeMap<u64, u64>>>);
+
+impl Gaps {
+    /// Changes the bytes of the gaps in the size class of a value, which has four for each doubling.
+    fn update(&self, value: &LargeValue, change: fn(u64, u64) -> u64) {
+        let bytes = value.estimated_bytes();
+        if bytes < OWN_PAGES_MIN_BYTES {
+            let class = bytes.next_multiple_of(bytes.next_power_of_two() / 8);
+            let mut classes = lock(&self.0);
+            let gap_bytes = classes.entry(class).or_default();
+            *gap_bytes = change(*gap_bytes, class);
+        }
+    }
+
+    fn open(&self, value: &LargeValue) {
+        self.update(value, u64::saturating_add);
+    }
+
+    fn fill(&self, value: &LargeValue) {
+        self.update(value, u64::saturating_sub);
+    }
+
+    fn total_bytes(&self) -> u64 {
+        lock(&self.0).values().sum()
+    }
+}
+
+impl Lifecycle<Key, Item> for Gaps {
+    type RequestState = ();
+
+    fn on_evict(&self, (): &mut (), _: Key, item: Item) {
+        if let Item::Value(value) = item {
+            self.open(&value);
+        }
+    }
+}
+
 /// With a random seed, evictions would differ between two runs of a simulation. No client chooses a key.
 type FixedHasher = BuildHasherDefault<DefaultHasher>;
 
-pub(crate) struct Cache(quick_cache::sync::Cache<Key, Item, Memory, FixedHasher>);
+pub(crate) struct Cache {
+    items: quick_cache::sync::Cache<Key, Item, Memory, FixedHasher, Gaps>,
+    gaps: Gaps,
+}
 
 impl Cache {
     pub(crate) fn new(capacity_bytes: u64) -> io::Result<Self> {
@@ -55,30 +103,45 @@ impl Cache {
             .weight_capacity(capacity_bytes)
             .build()
             .map_err(io::Error::other)?;
-        let (hasher, lifecycle) = (FixedHasher::default(), DefaultLifecycle::default());
-        Ok(Self(quick_cache::sync::Cache::with_options(options, Memory, hasher, lifecycle)))
+        let gaps = Gaps::default();
+        let hasher = FixedHasher::default();
+        let items = quick_cache::sync::Cache::with_options(options, Memory, hasher, gaps.clone());
+        Ok(Self { items, gaps })
     }
 
     pub(crate) fn set_capacity(&self, bytes: u64) {
-        if bytes != self.0.capacity() {
-            self.0.set_capacity(bytes);
+        if bytes != self.items.capacity() {
+            self.items.set_capacity(bytes);
         }
     }
 
     pub(crate) fn used_bytes(&self) -> u64 {
-        self.0.weight()
+        self.items.weight()
     }
 
     pub(crate) fn value(&self, id: u64) -> Option<LargeValue> {
-        if let Item::Value(value) = self.0.get(&Key::Value { id })? { Some(value) } else { None }
+        if let Item::Value(value) = self.items.get(&Key::Value { id })? {
+            Some(value)
+        } else {
+            None
+        }
     }
 
     pub(crate) fn insert_value(&self, id: u64, value: LargeValue) {
-        self.0.insert(Key::Value { id }, Item::Value(value));
+        self.gaps.fill(&value);
+        self.items.insert(Key::Value { id }, Item::Value(value));
+    }
+
+    /// For values that are freed now, and were allocated among those that are inserted.
+    pub(crate) fn skip_values<'a>(&self, values: impl Iterator<Item = &'a LargeValue> + Clone) {
+        values.clone().for_each(|value| self.gaps.fill(value));
+        values.for_each(|value| self.gaps.open(value));
     }
 
     pub(crate) fn remove_value(&self, id: u64) {
-        self.0.remove(&Key::Value { id });
+        if let Some((_, Item::Value(value))) = self.items.remove(&Key::Value { id }) {
+            self.gaps.open(&value);
+        }
     }
 
     pub(crate) fn index(
@@ -86,19 +149,30 @@ impl Cache {
         file: u64,
         read: impl FnOnce() -> io::Result<Block>,
     ) -> io::Result<Arc<Block>> {
-        if let Some(Item::Index(block)) = self.0.get(&Key::Index { file }) {
+        if let Some(Item::Index(block)) = self.items.get(&Key::Index { file }) {
             return Ok(block);
         }
         let block = Arc::new(read()?);
-        self.0.insert(Key::Index { file }, Item::Index(block.clone()));
+        self.items.insert(Key::Index { file }, Item::Index(block.clone()));
         Ok(block)
     }
 
     pub(crate) fn remove_index(&self, file: u64) {
-        self.0.remove(&Key::Index { file });
+        self.items.remove(&Key::Index { file });
     }
 
     pub(crate) fn clear(&self) {
-        self.0.clear();
+        self.items.clear();
+        lock(&self.gaps.0).clear();
+    }
+
+    /// Returns the pages that few values hold to the allocator. Reads load these values again.
+    /// The next writes are expected to fill `refilled_bytes` of the gaps.
+    pub(crate) fn clear_if_fragmented(&self, refilled_bytes: u64) {
+        if self.gaps.total_bytes().saturating_sub(refilled_bytes)
+            > self.items.capacity() / GAPS_DIVISOR
+        {
+            self.clear();
+        }
     }
 }

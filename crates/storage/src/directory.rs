@@ -17,6 +17,7 @@ use crate::cache::Cache;
 use crate::manifest::{FileMeta, MANIFEST_MAX_BYTES, Manifest, invalid};
 
 const MANIFEST: &str = "manifest";
+const MANIFEST_COPY: &str = "manifest.copy";
 const NEXT_MANIFEST: &str = "manifest.tmp";
 const BUFFER_BYTES: usize = 256 << 10;
 /// One large sync at the end of a file would stall the syncs of the log.
@@ -60,6 +61,10 @@ impl File {
     pub(crate) fn is_removed(&self) -> bool {
         self.is_removed.load(Ordering::SeqCst)
     }
+
+    fn is_retired_before(&self, time: Option<Duration>) -> bool {
+        self.retired.get().is_some_and(|(at, _)| Some(*at) < time)
+    }
 }
 
 pub(crate) struct Directory {
@@ -71,13 +76,23 @@ pub(crate) struct Directory {
     files: Mutex<Vec<Arc<File>>>,
     next_number: AtomicU64,
     is_writable: AtomicBool,
+    /// Whether the manifest or its copy is missing or damaged.
+    lacks_manifest_copy: AtomicBool,
 }
 
 impl Directory {
     /// It is read-only until [`Self::recover`].
     pub(crate) fn new(disk: Arc<dyn Disk>, path: PathBuf, cache: Cache) -> Self {
-        let (files, next_number, is_writable, value_reads) = Default::default();
-        Self { disk, path, cache, value_reads, files, next_number, is_writable }
+        Self {
+            disk,
+            path,
+            cache,
+            value_reads: AtomicU64::default(),
+            files: Mutex::default(),
+            next_number: AtomicU64::default(),
+            is_writable: AtomicBool::default(),
+            lacks_manifest_copy: AtomicBool::default(),
+        }
     }
 
     /// Unlimited if the file system does not say.
@@ -92,28 +107,105 @@ impl Directory {
         }
     }
 
+    /// The numbers of all tables and checkpoints on the disk.
+    pub(crate) fn file_numbers(&self) -> io::Result<BTreeSet<u64>> {
+        Ok(self.names()?.iter().filter_map(|name| parse_number(name)).collect())
+    }
+
+    /// Reads the manifest, or else its copy.
     pub(crate) fn read_manifest(&self) -> io::Result<Manifest> {
-        let file = match self.disk.open(&self.path.join(MANIFEST), OpenMode::Read) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let is_new = self.names()?.iter().all(|name| parse_number(name).is_none());
-                return is_new
-                    .then(Manifest::default)
-                    .ok_or_else(|| invalid("the manifest is missing"));
-            }
-            file => file?,
+        let error = match self.read_manifest_file(MANIFEST) {
+            Ok(manifest) => return Ok(manifest),
+            Err(error) => error,
         };
+        let numbers = self.file_numbers()?;
+        // 0.2.0 does not update the copy. An old one would remove the files that replaced its own.
+        if let Ok(copy) = self.read_manifest_file(MANIFEST_COPY)
+            && copy.checkpoint.is_some() != numbers.is_empty()
+            && copy.file_numbers().all(|number| numbers.contains(&number))
+        {
+            self.report_manifest(MANIFEST, &error);
+            return Ok(copy);
+        }
+        match error.kind() {
+            io::ErrorKind::NotFound if numbers.is_empty() => Ok(Manifest::default()),
+            io::ErrorKind::NotFound => Err(invalid("the manifest is missing")),
+            _ => Err(error),
+        }
+    }
+
+    fn read_manifest_file(&self, name: &str) -> io::Result<Manifest> {
+        let file = self.disk.open(&self.path.join(name), OpenMode::Read)?;
         let length = usize::try_from(file.len()?).map_err(invalid)?.min(MANIFEST_MAX_BYTES);
         Manifest::from_bytes(&disk::read_exact_at(&*file, 0, length)?)
+    }
+
+    fn report_manifest(&self, name: &str, error: &io::Error) {
+        if !self.lacks_manifest_copy.swap(true, Ordering::Relaxed) {
+            tracing::error!(
+                event = "manifest_damaged",
+                file = %self.path.join(name).display(),
+                %error,
+                "one of the two manifests is damaged; the node writes it again. Check the disk"
+            );
+        }
+    }
+
+    /// Reads the manifest and its copy, to find damage.
+    pub(crate) fn scrub_manifest(&self) {
+        for name in [MANIFEST, MANIFEST_COPY] {
+            if let Err(error) = self.read_manifest_file(name) {
+                self.report_manifest(name, &error);
+            }
+        }
+    }
+
+    /// Whether writing the manifest again would restore one of the two files.
+    pub(crate) fn lacks_manifest_copy(&self) -> bool {
+        self.lacks_manifest_copy.load(Ordering::Relaxed)
     }
 
     /// Commits. After an error, either nothing has changed, or the directory is closed.
     pub(crate) fn write_manifest(&self, bytes: &Bytes) -> io::Result<()> {
         self.check_writable()?;
-        let (next, chunks) = (self.path.join(NEXT_MANIFEST), std::iter::once(Ok(bytes.clone())));
+        match self.replace_manifest_file(MANIFEST, bytes) {
+            // Each way out of a full disk begins with a commit, which fits in the space of the copy.
+            Err(error) if disk::is_full(&error) && !self.lacks_manifest_copy() => {
+                self.remove_manifest_copy()?;
+                self.replace_manifest_file(MANIFEST, bytes)?;
+            }
+            replaced => replaced?,
+        }
+        self.copy_manifest(bytes).inspect_err(|_| self.close()).map_err(io::Error::other)
+    }
+
+    /// Afterwards the copy has these bytes, or does not exist.
+    fn copy_manifest(&self, bytes: &Bytes) -> io::Result<()> {
+        match self.replace_manifest_file(MANIFEST_COPY, bytes) {
+            Ok(()) => {
+                self.lacks_manifest_copy.store(false, Ordering::Relaxed);
+                Ok(())
+            }
+            Err(error) if disk::is_full(&error) => self.remove_manifest_copy(),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn remove_manifest_copy(&self) -> io::Result<()> {
+        self.lacks_manifest_copy.store(true, Ordering::Relaxed);
+        disk::remove_if_exists(&*self.disk, &self.path.join(MANIFEST_COPY))?;
+        self.sync()
+    }
+
+    fn replace_manifest_file(&self, name: &str, bytes: &Bytes) -> io::Result<()> {
+        let next = self.path.join(NEXT_MANIFEST);
+        let chunks = std::iter::once(Ok(bytes.clone()));
         disk::write_temp_file(&*self.disk, &next, bytes.len() as u64, chunks)?;
-        // The names of new files must be durable before the manifest that has them.
-        self.sync()?;
-        match self.disk.rename(&next, &self.path.join(MANIFEST)) {
+        if name == MANIFEST {
+            // The names of new files must be durable before the manifest that has them.
+            self.sync()?;
+        }
+        match self.disk.rename(&next, &self.path.join(name)) {
             Err(error) if disk::is_full(&error) => Err(error),
             renamed => renamed.inspect_err(|_| self.close()).and_then(|()| self.sync()),
         }
@@ -130,16 +222,22 @@ impl Directory {
         // The last process may have ended between its rename and its sync.
         self.sync()?;
         self.disk.sync_dir(self.path.parent().unwrap_or(&self.path))?;
+        // It may also have ended before it wrote the copy, which must not outlive its files.
+        if let Ok(manifest) = self.read_manifest_file(MANIFEST)
+            && self.read_manifest_file(MANIFEST_COPY).ok().as_ref() != Some(&manifest)
+        {
+            self.copy_manifest(&manifest.to_bytes())?;
+        }
         let named: BTreeSet<_> = lock(&self.files).iter().map(|file| file.path.clone()).collect();
         let names = self.names()?;
         for name in &names {
             let (path, number) = (self.path.join(name), parse_number(name));
             if name == NEXT_MANIFEST || (number.is_some() && !named.contains(&path)) {
-                self.disk.remove(&path)?;
+                disk::remove_if_exists(&*self.disk, &path)?;
             }
         }
         self.is_writable.store(true, Ordering::SeqCst);
-        if names.iter().any(|name| name == MANIFEST) {
+        if !named.is_empty() || self.read_manifest_file(MANIFEST).is_ok() {
             // Their numbers are used again.
             return self.sync();
         }
@@ -211,8 +309,7 @@ impl Directory {
     pub(crate) fn sweep(&self, retired_before: Option<Duration>) -> io::Result<()> {
         self.check_writable()?;
         let is_unused = |file: &mut Arc<File>| {
-            Arc::strong_count(file) == 1
-                || file.retired.get().is_some_and(|(at, _)| Some(*at) < retired_before)
+            Arc::strong_count(file) == 1 || file.is_retired_before(retired_before)
         };
         let unused: Vec<_> = lock(&self.files).extract_if(.., is_unused).collect();
         unused.iter().try_for_each(|file| {
@@ -220,6 +317,11 @@ impl Directory {
             self.cache.remove_index(file.number);
             disk::remove_if_exists(&*self.disk, &file.path)
         })
+    }
+
+    /// Whether readers keep a file that was retired before this time.
+    pub(crate) fn has_retired_before(&self, time: Option<Duration>) -> bool {
+        lock(&self.files).iter().any(|file| file.is_retired_before(time))
     }
 
     /// The length of the files that only readers keep.

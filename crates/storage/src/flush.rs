@@ -1,19 +1,19 @@
 //! Writes new values and changes to tables: those of a running state, or of one that is imported.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
-use bitacora_os::{LockGuard, disk, lock};
+use bitacora_os::{disk, lock};
 use bitacora_state::snapshot::{Form, encoded_len};
 use bitacora_state::{Corruption, Frontier, StateView, ValueSink};
-use bitacora_types::Value;
+use bitacora_types::{Index, Value};
 use bytes::Bytes;
 use roaring::RoaringTreemap;
 
 use crate::Storage;
 use crate::directory::FileKind;
-use crate::maintenance::Collector;
-use crate::records::{add_value, write_history};
+use crate::records::{HistoryStart, HistoryWriter, add_value};
 use crate::table::{Table, TableWriter};
 
 /// A flush that only frees memory leaves room for this many more of its size: applying continues
@@ -55,62 +55,93 @@ impl Storage {
     }
 
     fn write_tables(&self, view: &StateView, purpose: Purpose) -> io::Result<()> {
-        let (start, end) = (self.version().tables.end, view.frontier());
+        let version = self.version();
+        let start = version.tables.end;
+        let end = view.frontier();
         if end <= start {
             return Ok(());
         }
-        let without_history = self.check_space(view, purpose)?;
-        let keeps_history = without_history.is_none();
-        let mut values = Import::new(self, start.value_id, 2 * self.table_bytes);
-        for id in start.value_id..end.value_id {
-            let value = view.values().unflushed(id).filter(|value| value.is_intact());
-            values.store(
-                value.ok_or_else(|| io::Error::other(Corruption { key: None }))?.entry.value(),
-            )?;
-        }
-        let values = values.into_tables()?;
-        let mut changes = view.unflushed_items(start.sequence).peekable();
-        let no_changes = view.changes_end_before(start.index).unwrap_or(start.index)..start.index;
-        let history = (keeps_history && changes.peek().is_some())
-            .then(|| write_history(&self.dir, (start.sequence, no_changes), changes));
-        let (history, replaced) = history.transpose()?.unzip();
+        self.drop_reusable_tables()?;
+        // The history has no gaps, so a flush omits records only after all tables are pruned.
+        let cutoff = if version.tables.history.is_empty() { self.cutoff() } else { start.index };
+        let kept_free_bytes = self.check_space(view, purpose, end.index <= cutoff)?;
+        let new_values = self.write_values(view, start.value_id..end.value_id)?;
+        let all_values = [version.tables.values.as_slice(), &new_values].concat();
+        let (history, replaced) = self.write_history(view, start, cutoff, &all_values)?.unzip();
+        self.require_free(kept_free_bytes)?;
         self.update_cache(view, start, &replaced.unwrap_or_default());
         self.edit(|tables| {
-            if !keeps_history {
-                (tables.history, tables.is_history_full) = (Vec::new(), true);
-            }
-            tables.values.extend(values);
+            tables.values.extend(new_values);
             tables.history.extend(history);
             tables.end = end;
         });
         Ok(())
     }
 
-    /// Leaves room for a checkpoint: only after one can the new tables be pruned and collected.
-    ///
-    /// `Some` if that fails and nothing is left to free, but the values fit. The history is then
-    /// omitted, so that applying reaches the deletes that free space. The lock keeps a checkpoint or
-    /// a repair from committing history meanwhile.
+    fn write_values(&self, view: &StateView, ids: Range<u64>) -> io::Result<Vec<Arc<Table>>> {
+        let mut values = Import::new(self, ids.start, 2 * self.table_bytes);
+        for id in ids {
+            let value = view.values().unflushed(id).filter(|value| value.is_intact());
+            values.store(
+                value.ok_or_else(|| io::Error::other(Corruption { key: None }))?.entry.value(),
+            )?;
+        }
+        values.into_tables()
+    }
+
+    /// Writes the unflushed records from the entry `cutoff` on, if there are any.
+    fn write_history(
+        &self,
+        view: &StateView,
+        from: Frontier,
+        cutoff: Index,
+        values: &[Arc<Table>],
+    ) -> io::Result<Option<(Arc<Table>, RoaringTreemap)>> {
+        let mut start = HistoryStart {
+            sequence: from.sequence,
+            index: from.index,
+            earlier_changes_end: view.changes_end_before(from.index).unwrap_or(from.index),
+        };
+        let mut items = view.unflushed_items(from.sequence).peekable();
+        while let Some(item) = items.next_if(|item| item.index() < cutoff) {
+            start.skip(item);
+        }
+        if items.peek().is_none() {
+            return Ok(None);
+        }
+        let mut writer = HistoryWriter::create(&self.dir, start, values)?;
+        items.try_for_each(|item| writer.add(item))?;
+        writer.finish().map(Some)
+    }
+
+    /// Fails if a flush is not worth trying. Returns the space that must be free after it: room for a
+    /// checkpoint, because only after one can its values be collected.
     fn check_space(
         &self,
         view: &StateView,
         purpose: Purpose,
-    ) -> io::Result<Option<LockGuard<'_, Collector>>> {
-        let check = |bytes| disk::check_free_space(&*self.dir.disk, &self.dir.path, bytes);
-        let flushes = if purpose == Purpose::Checkpoint { 1 } else { 1 + HEADROOM_FLUSHES };
-        let needed = flushes * view.unflushed_bytes() + encoded_len(view, &[], Form::Checkpoint);
-        let free = self.dir.free_bytes();
-        if free >= needed {
-            return check(view.unflushed_bytes()).map(|()| None);
-        }
+        omits_history: bool,
+    ) -> io::Result<u64> {
+        let checkpoint_bytes = encoded_len(view, &[], Form::Checkpoint);
         if purpose == Purpose::FreeMemory {
-            return Err(disk::no_space_error(needed, free));
+            self.require_free((1 + HEADROOM_FLUSHES) * view.unflushed_bytes() + checkpoint_bytes)?;
+            return Ok(0);
         }
-        let writer = lock(&self.writer);
-        if self.snapshot().is_some_and(|it| !it.tables.history.is_empty() || !writer.is_idle) {
-            return Err(disk::no_space_error(needed, free));
+        // Records take far less space on disk than in memory, so only an attempt shows if they fit.
+        let value_bytes = view.values().unflushed_bytes();
+        match self.require_free(value_bytes + checkpoint_bytes) {
+            Ok(()) => Ok(checkpoint_bytes),
+            // Nothing is left to free. Applying may still reach deletes, which shrink the checkpoint.
+            Err(_) if omits_history && lock(&self.writer).is_idle => {
+                self.require_free(value_bytes).map(|()| 0)
+            }
+            Err(error) => Err(error),
         }
-        check(view.values().unflushed_bytes()).map(|()| Some(writer))
+    }
+
+    fn require_free(&self, bytes: u64) -> io::Result<()> {
+        let free = self.dir.free_bytes();
+        if free >= bytes { Ok(()) } else { Err(disk::no_space_error(bytes, free)) }
     }
 
     /// Values that were just written are likely to be read, and replaced ones are not.
@@ -119,9 +150,11 @@ impl Storage {
             self.dir.cache.remove_value(id);
         }
         let new = (start.value_id..).map_while(|id| Some((id, view.values().unflushed(id)?)));
-        for (id, value) in new.filter(|(id, _)| !replaced.contains(*id)) {
+        let (freed, kept): (Vec<_>, Vec<_>) = new.partition(|(id, _)| replaced.contains(*id));
+        for (id, value) in kept {
             self.dir.cache.insert_value(id, value.clone());
         }
+        self.dir.cache.skip_values(freed.iter().map(|(_, value)| *value));
     }
 
     /// Starts to fill an empty directory.

@@ -17,7 +17,7 @@ use prost::Message;
 use crate::block::{Block, put_record};
 use crate::manifest::{Manifest, TableMeta};
 use crate::table::{Table, TableWriter};
-use crate::{RecordsRequest, Retention, Storage};
+use crate::{Goals, RecordsRequest, Storage};
 
 /// One table of each kind.
 fn sample() -> (Os, Storage) {
@@ -76,15 +76,17 @@ pub fn fuzz_tables(input: &[u8]) {
     {
         let _ = view.changes(index, keys, 9, 999).map(|(changes, _)| changes.load(view.values()));
         let _ = view.range_at(index, keys).map(|found| found.take(99).count());
-        let _ = (view.key_history(&key, index).take(99).count(), view.index_at(index.get()));
+        let _ = (view.key_history(&key, index).take(99).count(), view.index_at(index.get(), 0));
     }
     storage.read_records(&view, &RecordsRequest::decode(bytes).unwrap_or_default());
     storage.recover().unwrap();
     for repair in storage.damaged_tables().into_iter().filter_map(|it| storage.start_repair(it)) {
         let _ = storage.finish_repair(&repair);
     }
-    for _ in 0..3 {
-        let _ = storage.maintain(&Retention::default());
+    let _ = storage.cutoff_for_size(0, 0);
+    for cutoff in 0..4 {
+        storage.raise_cutoff(Index::new(cutoff));
+        let _ = storage.maintain(&Goals::default());
     }
 }
 

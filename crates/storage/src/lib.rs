@@ -9,20 +9,24 @@
 //! - Replacing the manifest is the only commit. Each file that it names is durable before.
 //! - A file is removed only after a manifest without it is durable.
 //! - A value is kept while the durable checkpoint, a later state or the history has its id.
+//! - History is removed only before the index of [`Storage::raise_cutoff`].
 //! - No table has records from both sides of a checkpoint.
 //! - No read returns bytes that differ from those written.
 //! - Readers take no lock that is held during I/O.
 
 mod block;
 mod cache;
+mod collector;
 mod directory;
 mod flush;
 #[cfg(any(test, feature = "test-util"))]
 pub mod fuzzing;
+mod history;
 mod maintenance;
 mod manifest;
 mod records;
 mod repair;
+mod reuse;
 mod snapshot;
 mod table;
 #[cfg(test)]
@@ -46,14 +50,14 @@ use roaring::RoaringTreemap;
 
 pub use self::directory::FileKind;
 pub use self::flush::Import;
-pub use self::maintenance::Retention;
+pub use self::maintenance::Goals;
 pub use self::repair::{RecordsRequest, RecordsResponse, Repair};
 pub use self::snapshot::{Progress, Snapshot};
 pub use self::transfer::IncomingSnapshot;
 
 use self::cache::Cache;
+use self::collector::Collector;
 use self::directory::Directory;
-use self::maintenance::Collector;
 use self::snapshot::Checkpoint;
 use self::version::{TableSet, Version};
 
@@ -75,10 +79,14 @@ pub struct Storage {
 struct Current {
     version: Arc<Version>,
     durable: Option<Arc<Snapshot>>,
+    /// See the module `reuse`.
+    reusable: Option<TableSet>,
     /// The state of the next checkpoint, until it is flushed.
     cut: Option<StateView>,
     /// For a snapshot that did not fit: the bytes that it needs, and the index after its last entry.
     wanted: Option<(u64, u64)>,
+    /// See [`Storage::raise_cutoff`].
+    cutoff: Index,
 }
 
 /// Sizes and counts for operators.
@@ -88,10 +96,8 @@ pub struct Usage {
     pub value_table_bytes: u64,
     /// The length of all history tables.
     pub history_table_bytes: u64,
-    /// The same, and the large values that only the history has, without compression.
+    /// The same, and the large values that only the history has, roughly.
     pub history_bytes: u64,
-    /// Whether the history was last pruned for its size, and not for its age.
-    pub is_history_full: bool,
     pub damaged_tables: u64,
     pub cache_bytes: u64,
     /// How many values were read from tables since the start.
@@ -103,17 +109,26 @@ impl Storage {
     /// about `table_bytes`. Blocks.
     ///
     /// # Errors
-    /// `InvalidData` if the manifest is corrupt, or is missing beside other files.
+    /// `InvalidData` if the manifest and its copy are corrupt, or are missing beside other files.
     pub fn open(os: &Os, data_dir: &Path, table_bytes: u64) -> io::Result<Self> {
         let dir = Arc::new(Directory::new(
             os.disk.clone(),
             data_dir.join(STATE_DIR),
             Cache::new(table_bytes)?,
         ));
-        let durable = Snapshot::open(&dir)?.map(Arc::new);
+        let manifest = dir.read_manifest()?;
+        let durable = Snapshot::open(&dir, &manifest).map(Arc::new);
+        let reusable = reuse::open_reusable(&dir, &manifest);
         let version =
             Version::new(&dir, durable.as_ref().map(|it| it.tables.clone()).unwrap_or_default());
-        let current = Mutex::new(Current { version, durable, cut: None, wanted: None });
+        let current = Mutex::new(Current {
+            version,
+            durable,
+            reusable,
+            cut: None,
+            wanted: None,
+            cutoff: Index::default(),
+        });
         let (flushing, writer) = Default::default();
         Ok(Self { dir, clock: os.clock.clone(), table_bytes, flushing, writer, current })
     }
@@ -157,6 +172,18 @@ impl Storage {
         lock(&self.current).durable.clone()
     }
 
+    /// Allows removing the records before this index. An entry that sets this cutoff must be
+    /// committed, but need not be applied.
+    pub fn raise_cutoff(&self, index: Index) {
+        let mut current = lock(&self.current);
+        current.cutoff = current.cutoff.max(index);
+    }
+
+    /// The highest index that was passed to [`Self::raise_cutoff`].
+    pub fn cutoff(&self) -> Index {
+        lock(&self.current).cutoff
+    }
+
     /// Limits the memory of the cache. Takes time for each evicted value.
     pub fn set_cache_bytes(&self, bytes: u64) {
         self.dir.cache.set_capacity(bytes);
@@ -181,7 +208,6 @@ impl Storage {
             value_table_bytes: tables.values.iter().map(|it| it.meta.file.bytes).sum(),
             history_table_bytes: tables.history.iter().map(|it| it.meta.file.bytes).sum(),
             history_bytes: tables.history_bytes(),
-            is_history_full: tables.is_history_full,
             damaged_tables: tables.iter().filter(|table| table.is_damaged()).count() as u64,
             cache_bytes: self.dir.cache.used_bytes(),
             value_reads: self.dir.value_reads.load(Ordering::Relaxed),
@@ -239,6 +265,7 @@ impl Storage {
         self.dir.write_manifest(&snapshot.manifest)?;
         self.edit(edit);
         let before = lock(&self.current).durable.replace(snapshot.clone());
+        lock(&self.current).reusable = None;
         let kept: BTreeSet<_> = snapshot.files().map(|(file, _)| file.number).collect();
         for (file, bytes) in before.iter().flat_map(|it| it.files()) {
             if !kept.contains(&file.number) {

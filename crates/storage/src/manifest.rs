@@ -76,7 +76,7 @@ pub(crate) struct HistoryMeta {
     pub(crate) first_unix_ms: u64,
     #[prost(uint64, tag = "4")]
     pub(crate) last_unix_ms: u64,
-    /// The length of the large values that its changes have replaced.
+    /// About the disk space of the large values that its changes have replaced.
     #[prost(uint64, tag = "5")]
     pub(crate) replaced_bytes: u64,
     /// Their ids are below this one.
@@ -85,6 +85,21 @@ pub(crate) struct HistoryMeta {
     /// No entry from this index up to the table has changed a key.
     #[prost(uint64, tag = "7")]
     pub(crate) earlier_changes_end: u64,
+    /// `None` in a table of 0.2.0, whose `replaced_bytes` also ignores compression.
+    #[prost(message, optional, tag = "8")]
+    pub(crate) extremes: Option<Extremes>,
+}
+
+/// The extremes among the records of a history table.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Extremes {
+    #[prost(uint64, tag = "1")]
+    pub(crate) earliest_unix_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) latest_unix_ms: u64,
+    /// The largest record's share of [`TableMeta::history_bytes`].
+    #[prost(uint64, tag = "3")]
+    pub(crate) largest_record_bytes: u64,
 }
 
 impl TableMeta {
@@ -144,9 +159,10 @@ pub(crate) struct Manifest {
     pub(crate) values: Vec<TableMeta>,
     #[prost(message, repeated, tag = "3")]
     pub(crate) history: Vec<TableMeta>,
-    /// Whether the history was last pruned for its size, and not for its age.
-    #[prost(bool, tag = "4")]
-    pub(crate) is_history_full: bool,
+    // 0.2.0 has used the tag 4.
+    /// Before the first checkpoint: an old manifest, whose tables a transfer may reuse.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub(crate) reusable: Bytes,
 }
 
 impl Manifest {
@@ -166,6 +182,11 @@ impl Manifest {
         let manifest =
             Self::decode(message.ok_or_else(|| invalid("the manifest has a wrong checksum"))?);
         manifest.ok().filter(Self::is_valid).ok_or_else(|| invalid("the manifest is not valid"))
+    }
+
+    pub(crate) fn file_numbers(&self) -> impl Iterator<Item = u64> {
+        let tables = self.values.iter().chain(&self.history).map(|table| table.file.number);
+        tables.chain(self.checkpoint.as_ref().map(|checkpoint| checkpoint.file.number))
     }
 
     fn is_valid(&self) -> bool {

@@ -8,19 +8,19 @@
 //!                 3, key           -> the u64 sequence numbers of the other items that name it
 //! ```
 
-use std::borrow::Borrow;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bitacora_state::{HistoryItem, KeyIndex, ReadError, Sequence};
+use bitacora_state::{HistoryItem, KeyIndex, ReadError, RecordHeader, Sequence};
 use bitacora_types::{Index, IndexEntry, Key, Value};
 use bytes::Bytes;
 use roaring::RoaringTreemap;
 
 use crate::directory::{Directory, FileKind};
-use crate::manifest::{HistoryMeta, invalid};
+use crate::manifest::{Extremes, HistoryMeta, TableMeta, invalid};
 use crate::table::{Table, TableWriter, numbered_key};
+use crate::version::stored_bytes;
 
 const REPLACED: &[u8] = &[2];
 
@@ -48,46 +48,145 @@ pub(crate) fn decode_value(record: &[u8]) -> Option<Value> {
     Value::from_stored_bytes(stored, (*content_type_len).into()).ok()
 }
 
-/// Writes a history table with at least one item. It continues a history that ends before this
-/// sequence number, with these entries, which have no changes. Also returns the ids of the replaced values.
-pub(crate) fn write_history(
-    dir: &Arc<Directory>,
-    (start, no_changes): (Sequence, Range<Index>),
-    items: impl Iterator<Item = impl Borrow<HistoryItem>>,
-) -> io::Result<(Arc<Table>, RoaringTreemap)> {
-    let mut table = TableWriter::create(dir, FileKind::History, 0)?;
-    let (mut record, mut changed, mut unchanged) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut replaced, mut end) = (RoaringTreemap::new(), start);
-    let (earlier_changes_end, start_index) = (no_changes.start.get(), no_changes.end.get());
-    let mut meta = HistoryMeta { start_index, earlier_changes_end, ..HistoryMeta::default() };
-    for item in items {
-        let item = item.borrow();
-        item.check().map_err(io::Error::other)?;
-        record.clear();
-        item.encode(&mut record);
-        table.add(&numbered_key(end), &[&record])?;
-        (meta.end_index, meta.last_unix_ms) =
-            (item.index().next().get(), item.header().wall_unix_ms);
-        if end == start {
-            meta.first_unix_ms = meta.last_unix_ms;
+/// Where a history table begins.
+#[derive(Clone, Copy)]
+pub(crate) struct HistoryStart {
+    pub(crate) sequence: Sequence,
+    pub(crate) index: Index,
+    /// No entry from this index up to the table has changed a key.
+    pub(crate) earlier_changes_end: Index,
+}
+
+impl HistoryStart {
+    pub(crate) const fn of(table: &TableMeta) -> Self {
+        Self {
+            sequence: table.start,
+            index: Index::new(table.history.start_index),
+            earlier_changes_end: Index::new(table.history.earlier_changes_end),
         }
-        let by_key = if item.as_change().is_some() { &mut changed } else { &mut unchanged };
-        by_key.extend(item.key().map(|key| (key.clone(), end)));
+    }
+
+    /// Moves past the first item.
+    pub(crate) fn skip(&mut self, item: &HistoryItem) {
+        self.sequence += 1;
+        self.index = item.index().next();
+        if item.as_change().is_some() {
+            self.earlier_changes_end = self.index;
+        }
+    }
+}
+
+/// The size of a record.
+#[derive(Clone, Copy, Default)]
+struct RecordSize {
+    /// Its items, without compression.
+    raw_bytes: u64,
+    replaced_bytes: u64,
+}
+
+impl RecordSize {
+    const fn total_bytes(self) -> u64 {
+        self.raw_bytes + self.replaced_bytes
+    }
+}
+
+/// Writes a history table from consecutive items.
+pub(crate) struct HistoryWriter<'a> {
+    table: TableWriter,
+    /// The tables that have the replaced values.
+    values: &'a [Arc<Table>],
+    sequences: Range<Sequence>,
+    meta: HistoryMeta,
+    extremes: Extremes,
+    changed: Vec<(Key, Sequence)>,
+    unchanged: Vec<(Key, Sequence)>,
+    replaced: RoaringTreemap,
+    raw_bytes: u64,
+    last_record: RecordSize,
+    largest_record: RecordSize,
+    buffer: Vec<u8>,
+}
+
+impl<'a> HistoryWriter<'a> {
+    pub(crate) fn create(
+        dir: &Arc<Directory>,
+        start: HistoryStart,
+        values: &'a [Arc<Table>],
+    ) -> io::Result<Self> {
+        Ok(Self {
+            table: TableWriter::create(dir, FileKind::History, 0)?,
+            values,
+            sequences: start.sequence..start.sequence,
+            meta: HistoryMeta {
+                start_index: start.index.get(),
+                earlier_changes_end: start.earlier_changes_end.get(),
+                ..HistoryMeta::default()
+            },
+            extremes: Extremes { earliest_unix_ms: u64::MAX, ..Extremes::default() },
+            changed: Vec::new(),
+            unchanged: Vec::new(),
+            replaced: RoaringTreemap::new(),
+            raw_bytes: 0,
+            last_record: RecordSize::default(),
+            largest_record: RecordSize::default(),
+            buffer: Vec::new(),
+        })
+    }
+
+    pub(crate) fn add(&mut self, item: &HistoryItem) -> io::Result<()> {
+        item.check().map_err(io::Error::other)?;
+        let sequence = self.sequences.end;
+        self.buffer.clear();
+        item.encode(&mut self.buffer);
+        self.table.add(&numbered_key(sequence), &[&self.buffer])?;
+        if self.meta.end_index != item.index().next().get() {
+            self.begin_record(item.header());
+        }
+        let by_key =
+            if item.as_change().is_some() { &mut self.changed } else { &mut self.unchanged };
+        by_key.extend(item.key().map(|key| (key.clone(), sequence)));
         let before = item.as_change().and_then(|change| change.before.as_ref());
         if let Some(value) = before.and_then(IndexEntry::reference) {
-            replaced.insert(value.id);
-            meta.replaced_bytes += u64::from(value.value_len);
-            meta.replaced_end = meta.replaced_end.max(value.id.saturating_add(1));
+            let bytes = stored_bytes(self.values, value);
+            self.replaced.insert(value.id);
+            self.meta.replaced_bytes += bytes;
+            self.meta.replaced_end = self.meta.replaced_end.max(value.id.saturating_add(1));
+            self.last_record.replaced_bytes += bytes;
         }
-        end += 1;
+        self.raw_bytes += self.buffer.len() as u64;
+        self.last_record.raw_bytes += self.buffer.len() as u64;
+        if self.last_record.total_bytes() > self.largest_record.total_bytes() {
+            self.largest_record = self.last_record;
+        }
+        self.sequences.end += 1;
+        Ok(())
     }
-    add_index(&mut table, KeyIndex::Changed, changed)?;
-    record.clear();
-    replaced.serialize_into(&mut record)?;
-    table.add(REPLACED, &[&record])?;
-    add_index(&mut table, KeyIndex::Unchanged, unchanged)?;
-    table.meta.history = meta;
-    Ok((table.finish(start..end)?, replaced))
+
+    fn begin_record(&mut self, header: &RecordHeader) {
+        let unix_ms = header.wall_unix_ms;
+        if self.sequences.is_empty() {
+            self.meta.first_unix_ms = unix_ms;
+        }
+        self.meta.last_unix_ms = unix_ms;
+        self.meta.end_index = header.position.index.next().get();
+        self.extremes.earliest_unix_ms = self.extremes.earliest_unix_ms.min(unix_ms);
+        self.extremes.latest_unix_ms = self.extremes.latest_unix_ms.max(unix_ms);
+        self.last_record = RecordSize::default();
+    }
+
+    /// Also returns the ids of the replaced values.
+    pub(crate) fn finish(mut self) -> io::Result<(Arc<Table>, RoaringTreemap)> {
+        add_index(&mut self.table, KeyIndex::Changed, self.changed)?;
+        self.buffer.clear();
+        self.replaced.serialize_into(&mut self.buffer)?;
+        self.table.add(REPLACED, &[&self.buffer])?;
+        add_index(&mut self.table, KeyIndex::Unchanged, self.unchanged)?;
+        let file_share = (self.table.stored_bytes()?.saturating_mul(self.largest_record.raw_bytes))
+            / self.raw_bytes.max(1);
+        self.extremes.largest_record_bytes = file_share + self.largest_record.replaced_bytes;
+        self.table.meta.history = HistoryMeta { extremes: Some(self.extremes), ..self.meta };
+        Ok((self.table.finish(self.sequences)?, self.replaced))
+    }
 }
 
 fn add_index(

@@ -17,7 +17,7 @@ use roaring::RoaringTreemap;
 
 use crate::Storage;
 use crate::directory::FileKind;
-use crate::records::{decode_value, encode_value, write_history};
+use crate::records::{HistoryStart, HistoryWriter, decode_value, encode_value};
 use crate::table::{Table, TableWriter, numbered_key};
 use crate::version::{TableSet, find};
 
@@ -48,6 +48,11 @@ pub struct RecordsResponse {
     /// The index after the last entry that the node has applied.
     #[prost(uint64, tag = "3")]
     pub next_index: u64,
+    /// The sequence number of the node's oldest history item, and the index of its entry.
+    #[prost(uint64, tag = "4")]
+    first_sequence: u64,
+    #[prost(uint64, tag = "5")]
+    first_index: u64,
 }
 
 impl RecordsResponse {
@@ -75,6 +80,9 @@ pub struct Repair {
     required: RoaringTreemap,
     /// Whether another node has given a record.
     has_gained: bool,
+    /// Where a new history table begins. Other nodes may have removed what is before the cutoff.
+    start: HistoryStart,
+    cutoff: Index,
 }
 
 impl Repair {
@@ -93,11 +101,24 @@ impl Repair {
     pub fn add(&mut self, request: &RecordsRequest, response: RecordsResponse) -> Option<u64> {
         let mut next = None;
         (checksum(request, &response.records) == response.crc).then_some(())?;
+        self.skip_to(response.first_sequence, Index::new(response.first_index));
         for (number, record) in request.numbers.iter().zip(response.records) {
             self.has_gained |= self.insert(*number, record);
             next = number.checked_add(1);
         }
         next
+    }
+
+    /// Gives up the items before another node's first one, if they are all before the cutoff.
+    fn skip_to(&mut self, sequence: u64, index: Index) {
+        let is_inside = self.start.sequence < sequence && sequence < self.table.meta.end;
+        if !self.is_history() || !is_inside || index > self.cutoff {
+            return;
+        }
+        self.start = HistoryStart { sequence, index, earlier_changes_end: index };
+        self.missing.remove_range(..sequence);
+        self.readable.remove_range(..sequence);
+        self.fetched = self.fetched.split_off(&sequence);
     }
 
     fn is_valid(&self, record: &[u8]) -> bool {
@@ -185,6 +206,8 @@ impl Storage {
             missing,
             required,
             has_gained: false,
+            start: HistoryStart::of(&table.meta),
+            cutoff: self.cutoff(),
         };
         for (number, record) in table.numbered(table.meta.start).flatten() {
             if table.meta.span().contains(&number)
@@ -251,17 +274,27 @@ impl Storage {
         let (meta, count) =
             (&repair.table.meta, repair.readable.len() + repair.fetched.len() as u64);
         if repair.is_history() {
-            let changes = repair.records().filter_map(|(_, record)| HistoryItem::decode(&record));
-            let no_changes =
-                Index::new(meta.history.earlier_changes_end)..Index::new(meta.history.start_index);
-            let start = (meta.start, no_changes);
-            let (new, _) = write_history(&self.dir, start, changes)?;
-            return Ok((new.meta.span() == meta.span()).then_some(new));
+            return self.write_repaired_history(repair);
         }
         let mut out = TableWriter::create(&self.dir, FileKind::Values, meta.file.bytes)?;
         out.meta.is_damaged = !repair.missing.is_empty();
         repair.records().try_for_each(|(id, record)| out.add(&numbered_key(id), &[&record]))?;
         (out.meta.records == count).then(|| out.finish(meta.span())).transpose()
+    }
+
+    fn write_repaired_history(&self, repair: &Repair) -> io::Result<Option<Arc<Table>>> {
+        let tables = &self.version().tables;
+        let is_oldest = tables.history.first().is_some_and(|it| Arc::ptr_eq(it, &repair.table));
+        if repair.start.sequence != repair.table.meta.start && !is_oldest {
+            // It would leave a gap until the older tables are pruned.
+            return Ok(None);
+        }
+        let mut writer = HistoryWriter::create(&self.dir, repair.start, &tables.values)?;
+        for item in repair.records().filter_map(|(_, record)| HistoryItem::decode(&record)) {
+            writer.add(&item)?;
+        }
+        let (new, _) = writer.finish()?;
+        Ok((new.meta.end == repair.table.meta.end).then_some(new))
     }
 
     /// Serves another node's repair from a blocking view. Blocks.
@@ -279,10 +312,14 @@ impl Storage {
                 break;
             }
         }
+        let tables = &self.version().tables;
+        let oldest = tables.history.first().map(|table| HistoryStart::of(&table.meta));
         RecordsResponse {
             crc: checksum(request, &records),
             records,
             next_index: view.next_index().get(),
+            first_sequence: oldest.map_or(tables.end.sequence, |start| start.sequence),
+            first_index: oldest.map_or(tables.end.index, |start| start.index).get(),
         }
     }
 

@@ -73,8 +73,18 @@ pub struct Snapshot {
     pub(crate) checkpoint: Arc<Checkpoint>,
     pub(crate) tables: TableSet,
     pub(crate) manifest: Bytes,
-    /// Whether it was received without the tables that this node has.
-    pub(crate) is_partial: bool,
+    /// Which tables it was received without.
+    pub(crate) skipped: Skipped,
+}
+
+/// The tables that the receiver of a snapshot already has.
+#[derive(Clone)]
+pub(crate) enum Skipped {
+    None,
+    /// Those of its state.
+    Own,
+    /// Those from before it has rejoined.
+    Reused(TableSet),
 }
 
 impl Snapshot {
@@ -84,35 +94,24 @@ impl Snapshot {
             checkpoint: Some(checkpoint.meta.clone()),
             values: tables.values.iter().map(meta).collect(),
             history: tables.history.iter().map(meta).collect(),
-            is_history_full: tables.is_history_full,
+            reusable: Bytes::new(),
         };
         Self {
             dir: dir.clone(),
             checkpoint,
             tables,
             manifest: manifest.to_bytes(),
-            is_partial: false,
+            skipped: Skipped::None,
         }
     }
 
     /// The snapshot that the manifest of a directory names. Reads no other file.
-    pub(crate) fn open(dir: &Arc<Directory>) -> io::Result<Option<Self>> {
-        let Manifest { checkpoint: Some(meta), values, history, is_history_full } =
-            dir.read_manifest()?
-        else {
-            return Ok(None);
-        };
-        let open = |kind, tables: Vec<TableMeta>| {
-            tables
-                .iter()
-                .map(|meta| Table::new(dir, dir.register(kind, meta.file.number), meta))
-                .collect()
-        };
-        let (values, history) = (open(FileKind::Values, values), open(FileKind::History, history));
-        let tables = TableSet { values, history, end: meta.frontier(), is_history_full };
+    pub(crate) fn open(dir: &Arc<Directory>, manifest: &Manifest) -> Option<Self> {
+        let meta = manifest.checkpoint.clone()?;
+        let tables = TableSet::open(dir, manifest);
         let checkpoint =
             Checkpoint::new(dir.register(FileKind::Checkpoint, meta.file.number), meta);
-        Ok(Some(Self::new(dir, checkpoint, tables)))
+        Some(Self::new(dir, checkpoint, tables))
     }
 
     /// The tables, then the checkpoint.
@@ -184,15 +183,14 @@ impl Snapshot {
             .map(|it| (&*it.file.path, it.meta.file.bytes, it.verify().is_ok() && !it.is_damaged()))
     }
 
-    /// Verifies the checksums of the checkpoint and the manifest. If one is wrong, a checkpoint
-    /// becomes due. Blocks.
+    /// Verifies the checksums of the checkpoint and the manifest. If one is wrong, that file is
+    /// written again later. Blocks.
     pub fn scrub_checkpoint(&self) {
         let Checkpoint { file, meta, .. } = &*self.checkpoint;
-        if let Err(error) =
-            self.dir.verify(file, &meta.file).and_then(|()| self.dir.read_manifest())
-        {
+        if let Err(error) = self.dir.verify(file, &meta.file) {
             self.checkpoint.report(&error);
         }
+        self.dir.scrub_manifest();
     }
 }
 

@@ -203,6 +203,12 @@ impl TableWriter {
         put_record(&mut self.block, key, value)
     }
 
+    /// The length of the records so far on disk. Ends the current block.
+    pub(crate) fn stored_bytes(&mut self) -> io::Result<u64> {
+        self.finish_block()?;
+        Ok(self.out.meta.bytes)
+    }
+
     fn finish_block(&mut self) -> io::Result<()> {
         if self.block.is_empty() {
             return Ok(());

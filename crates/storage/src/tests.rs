@@ -9,7 +9,7 @@ use std::time::Duration;
 use bitacora_os::fake::{ManualClock, MemDisk, TearPolicy};
 use bitacora_os::{Os, disk};
 use bitacora_state::command::txn::{Condition, KeyRange, Operand, Relation, Txn, TxnOp};
-use bitacora_state::command::{Command, Cutoff, Expiry, Outcome, Precondition, Proposal};
+use bitacora_state::command::{Command, Expiry, Outcome, Precondition, Proposal};
 use bitacora_state::{
     HistoryItem, KeyChange, Load, ReadError, RecordScan, State, StateView, borrowed,
 };
@@ -18,13 +18,11 @@ use bytes::Bytes;
 use itertools::Itertools;
 use rand::prelude::*;
 
-use crate::{IncomingSnapshot, Retention, Storage, fuzzing};
+use crate::{Goals, IncomingSnapshot, Storage, fuzzing};
 
 const TABLE_BYTES: u64 = 12_000;
 
-fn keep(max_bytes: u64) -> Retention {
-    Retention { max_bytes, ..Retention::default() }
-}
+const FULL: Goals = Goals { low_free_bytes: 0, full_free_bytes: u64::MAX, is_discarded: false };
 
 fn key(number: u64) -> Key {
     Key::new(format!("k{number:02}")).unwrap()
@@ -194,10 +192,27 @@ impl Node {
         Ok(())
     }
 
-    fn maintain(&mut self, retention: Retention) -> io::Result<()> {
+    /// Removes what a leader with this limit would.
+    fn keep(&mut self, max_bytes: u64) -> io::Result<()> {
+        let cutoff = self.storage.cutoff_for_size(max_bytes, u64::MAX).unwrap_or_default();
+        self.storage.raise_cutoff(cutoff.index);
+        self.maintain(Goals::default())
+    }
+
+    fn cut(&mut self, index: usize) -> io::Result<()> {
+        self.storage.raise_cutoff(at(index).index);
+        self.maintain(Goals::default())
+    }
+
+    fn records_start(&self) -> u64 {
+        self.state.current().records_start().get()
+    }
+
+    fn maintain(&mut self, goals: Goals) -> io::Result<()> {
         for _ in 0..1000 {
-            self.clock.advance(Duration::from_secs(1));
-            if !self.storage.maintain(&retention)? {
+            self.clock.advance(Duration::from_secs(10));
+            if !self.storage.maintain(&goals)? {
+                self.storage.attach(&mut self.state);
                 return Ok(());
             }
             self.storage.attach(&mut self.state);
@@ -289,7 +304,7 @@ impl Node {
         }
         let first = view.history_start_unix_ms();
         for time in first.iter().flat_map(|first| [*first, first.midpoint(kept.end as u64)]) {
-            assert_eq!(view.index_at(time)?, expected.index_at(time)?);
+            assert_eq!(view.index_at(time, 0)?, expected.index_at(time, 0)?);
         }
         Ok(())
     }
@@ -313,6 +328,7 @@ fn compare_with_model(seeds: u64) -> usize {
     for seed in 0..seeds {
         let (model, mut random) = (Model::random(seed, 900), StdRng::seed_from_u64(seed));
         let mut nodes = [1, 2, 3].map(|end| Node::at(&model, end));
+        let mut cutoff = 0;
         for _ in 0..90 {
             nodes.shuffle(&mut random);
             let [node, other, _] = &mut nodes;
@@ -321,7 +337,11 @@ fn compare_with_model(seeds: u64) -> usize {
                 other.storage.snapshot().unwrap().checkpoint.meta.next_index > node.next() as u64;
             match random.random_range(0..9) {
                 0 => *node = node.restarted(),
-                1 | 2 => node.maintain(keep(random.random_range(0..4_u64) * 20_000)).unwrap(),
+                1 | 2 => {
+                    // It may be after this node's state, and inside of a table.
+                    cutoff = cutoff.max(other.next().saturating_sub(random.random_range(0..200)));
+                    node.cut(cutoff).unwrap();
+                }
                 3 | 4 if is_behind => {
                     node.checkpoint_while(|it| it.install_from(other).map(drop)).unwrap();
                     installs += 1;
@@ -330,6 +350,7 @@ fn compare_with_model(seeds: u64) -> usize {
                 _ => node.apply(&model, end).unwrap(),
             }
             node.check(&model).unwrap();
+            assert!(node.records_start() <= cutoff as u64);
         }
     }
     installs
@@ -345,13 +366,13 @@ fn a_crash_or_an_error_at_any_disk_call_keeps_the_last_checkpoint() {
             node.apply(&model, end)?;
             node.checkpoint_while(|it| it.apply(&model, end + 12))?;
             *durable = end;
-            node.maintain(keep(5000))?;
+            node.cut(end - 10)?;
         }
         node.storage.version().tables.values[0].report(&io::Error::other("a read has failed once"));
         node.scrub_and_repair(&[])?;
         node.install_from(&leader)?;
         *durable = 100;
-        node.maintain(keep(0))
+        node.cut(100)
     };
     let complete = MemDisk::new();
     run(&complete, &mut 0).unwrap();
@@ -367,7 +388,7 @@ fn a_crash_or_an_error_at_any_disk_call_keeps_the_last_checkpoint() {
             assert!(node.next() >= durable, "call {call}");
             node.check(&model).unwrap();
             let named = node.storage.snapshot().map_or(0, |it| it.files().count());
-            assert_eq!(node.files("").len(), named + 1, "call {call} leaves no other file");
+            assert_eq!(node.files("").len(), named + 2, "call {call} leaves no other file");
             assert_eq!(node.restarted().next(), node.next(), "what a start finds is durable");
         }
     }
@@ -387,7 +408,7 @@ fn damage_anywhere_is_never_read_and_a_peer_repairs_it() {
             }
             let before = disk.all_file_contents();
             let Ok(mut node) = Node::open(&disk) else {
-                assert!(path.extension().is_none_or(|it| it == "checkpoint"));
+                assert!(path.extension().is_some_and(|it| it == "checkpoint"), "{path:?}");
                 assert_eq!(disk.all_file_contents(), before, "a refused start changes nothing");
                 continue;
             };
@@ -423,13 +444,13 @@ fn a_single_node_keeps_a_damaged_table_until_its_key_is_replaced() {
     let mut node = Node::at(&model, 2);
     node.disk.flip_bits(&node.files("values")[0].0, 6000, 1).unwrap();
     let before = node.files("values");
-    node.scrub_and_repair(&[]).and_then(|()| node.maintain(keep(0))).unwrap();
+    node.scrub_and_repair(&[]).and_then(|()| node.cut(2)).unwrap();
     let damaged = Err(ReadError::Damaged(Some(key(1))));
     assert_eq!((&node.check(&model), node.files("values")), (&damaged, before));
     let list = Command::Txn(vec![TxnOp::List { keys: KeyRange::all(), limit: 1 }].into());
     assert_eq!(node.state.view().blocking().preload(&list), damaged, "a delete may come first");
     node.apply(&model, 3).and_then(|()| node.checkpoint()).unwrap();
-    node.maintain(keep(0)).and_then(|()| node.scrub_and_repair(&[])).unwrap();
+    node.cut(3).and_then(|()| node.scrub_and_repair(&[])).unwrap();
     assert_eq!((node.check(&model), node.storage.usage().damaged_tables), (Ok(()), 0));
 }
 
@@ -438,7 +459,7 @@ fn values_stay_while_it_is_unknown_which_ones_the_history_needs() {
     let model = Model::new((0..30).map(|_| put(0, 5000)));
     let mut node = Node::at(&model, 30);
     node.disk.erase(&node.files("history")[3].0);
-    node.maintain(keep(u64::MAX)).unwrap();
+    node.maintain(Goals::default()).unwrap();
     node.scrub_and_repair(&[&Node::at(&model, 30)]).unwrap();
     node.check(&model).unwrap();
 }
@@ -494,7 +515,7 @@ fn pruned_records_without_changes_do_not_shorten_the_history_of_keys() {
     let reads = (0..100).map(|_| read());
     let model = Model::new([put(0, 9)].into_iter().chain(reads).chain((0..40).map(|_| put(1, 9))));
     let mut node = Node::at(&model, 101);
-    node.maintain(keep(0)).unwrap();
+    node.cut(101).unwrap();
     for end in [102, 141] {
         node.apply(&model, end).unwrap();
         let (view, after_first) = (node.state.view().blocking(), Index::new(1));
@@ -505,14 +526,17 @@ fn pruned_records_without_changes_do_not_shorten_the_history_of_keys() {
 }
 
 #[test]
-fn a_delete_whose_changes_do_not_fit_frees_the_disk() {
+fn a_delete_whose_record_does_not_fit_waits_for_a_cutoff() {
     let delete = Command::Txn(vec![TxnOp::Delete { keys: KeyRange::all() }].into());
     let model = Model::new((0..300).map(|number| put(number, 200)).chain([delete, put(0, 300)]));
-    let mut node = Node::at(&model, 200);
-    node.maintain(keep(0)).and_then(|()| node.apply(&model, 300)).unwrap();
+    let mut node = Node::at(&model, 300);
     node.disk.set_capacity(node.disk.used_bytes() + TABLE_BYTES);
-    node.apply(&model, 302).and_then(|()| node.checkpoint()).unwrap();
+    assert!(disk::is_full(&node.apply(&model, 302).unwrap_err()));
+    node.maintain(FULL).unwrap();
+    assert_eq!((node.records_start(), node.check(&model)), (0, Ok(())));
+    node.cut(301).and_then(|()| node.apply(&model, 302)).and_then(|()| node.checkpoint()).unwrap();
     node.restarted().check(&model).unwrap();
+    assert_eq!(node.records_start(), 301);
     assert!(node.disk.used_bytes() < TABLE_BYTES);
 }
 
@@ -524,7 +548,8 @@ fn flushes_leave_room_for_the_checkpoint_after_which_their_tables_can_be_collect
     node.disk.set_capacity(node.disk.used_bytes() + 20 * TABLE_BYTES);
     for _ in 0..200 {
         if node.apply(&model, 400).is_err() {
-            node.maintain(Retention { full_free_bytes: u64::MAX, ..keep(0) }).unwrap();
+            node.storage.raise_cutoff(at(400).index);
+            node.maintain(FULL).unwrap();
         }
     }
     assert_eq!((node.next(), node.check(&model)), (400, Ok(())));
@@ -544,13 +569,13 @@ fn a_snapshot_that_does_not_fit_is_reported_until_the_node_has_caught_up() {
 fn a_time_before_the_history_is_refused_also_if_a_received_table_has_it() {
     let model = Model::new((0..20).map(|number| put(number, 1)));
     let mut node = Node::at(&model, 10);
-    node.maintain(keep(0)).and_then(|()| node.install_from(&Node::at(&model, 20))).unwrap();
+    node.cut(10).and_then(|()| node.install_from(&Node::at(&model, 20))).unwrap();
     let view = node.state.view().blocking();
     assert_eq!(
-        view.index_at(5),
+        view.index_at(5, 0),
         Err(ReadError::Compacted { complete_from: Index::new(10), oldest_unix_ms: Some(10) })
     );
-    assert_eq!(view.index_at(10), Ok(Index::new(10)));
+    assert_eq!(view.index_at(10, 0), Ok(Index::new(10)));
 }
 
 #[test]
@@ -574,38 +599,163 @@ fn a_follower_gets_only_the_tables_that_it_lacks() {
 }
 
 #[test]
-fn overwrites_leave_at_most_twice_the_kept_bytes_and_old_changes_expire() {
+fn overwrites_leave_at_most_twice_the_kept_bytes() {
     let mut random = StdRng::seed_from_u64(0);
     let model = Model::new((0..2000).map(|_| put(random.random_range(0..200), 1000)));
     let mut node = Node::at(&model, 2000);
-    node.maintain(Retention {
-        expired: Cutoff { unix_ms: 1900, ..Cutoff::default() },
-        ..keep(u64::MAX)
-    })
-    .unwrap();
-    assert!((1880..=1900).contains(&node.state.current().history_start().get()));
-    assert!(node.disk.used_bytes() < 2 * 300 * 1000 && !node.storage.usage().is_history_full);
+    node.cut(1900).unwrap();
+    assert_eq!(node.records_start(), 1900);
+    assert!(node.disk.used_bytes() < 2 * 300 * 1000);
     node.check(&model).unwrap();
 }
 
 #[test]
-fn a_full_disk_prunes_the_history_and_then_frees_each_deleted_value() {
+fn a_full_disk_keeps_the_history_and_frees_each_deleted_value_after_a_cutoff() {
     let delete =
         |number: u64| Command::Delete { key: key(number * 10), precondition: Precondition::None };
     let model = Model::new((0..300).map(|number| put(number, 1000)).chain((0..30).map(delete)));
     let mut node = Node::at(&model, 330);
     let (reader, before) = (node.state.view().blocking(), node.storage.usage().value_table_bytes);
     node.disk.set_capacity(node.disk.used_bytes() + 2 * TABLE_BYTES);
+    node.maintain(FULL).unwrap();
+    assert_eq!((node.records_start(), node.check(&model)), (0, Ok(())));
+    node.storage.raise_cutoff(at(330).index);
     for _ in 0..100 {
-        node.maintain(Retention { full_free_bytes: u64::MAX, ..keep(u64::MAX) }).unwrap();
+        node.maintain(FULL).unwrap();
     }
     let usage = node.storage.usage();
-    assert!(usage.is_history_full && usage.value_table_bytes <= before - 30 * 1000, "{usage:?}");
+    assert!(usage.value_table_bytes <= before - 30 * 1000, "{usage:?}");
     assert_eq!(
         reader.values().load(&key(0), model.0[0].2.get(&key(0)).unwrap()),
         Err(ReadError::Removed)
     );
     node.check(&model).unwrap();
+}
+
+#[test]
+fn a_disk_without_any_free_space_can_be_pruned() {
+    let model = Model::new((0..30).map(|_| put(0, 5000)));
+    let mut node = Node::at(&model, 30);
+    node.disk.set_capacity(node.disk.used_bytes());
+    node.cut(30).unwrap();
+    assert!(node.disk.used_bytes() < TABLE_BYTES);
+    assert_eq!((node.files("manifest.copy").len(), node.restarted().check(&model)), (1, Ok(())));
+}
+
+#[test]
+fn a_damaged_manifest_is_written_again_from_its_copy() {
+    let model = Model::random(4, 30);
+    let mut node = Node::at(&model, 30);
+    for name in ["manifest", "manifest.copy", "manifest"] {
+        node.disk.flip_bits(&node.files(name)[0].0, 9, 1).unwrap();
+        node = node.restarted();
+        node.maintain(Goals::default()).unwrap();
+        assert_eq!((node.next(), node.check(&model)), (30, Ok(())));
+    }
+}
+
+#[test]
+fn an_outdated_copy_of_the_manifest_is_not_used() {
+    let model = Model::new((0..30).map(|number| put(number % 20, 1000)));
+    let mut node = Node::at(&model, 30);
+    let (copy, _) = node.files("manifest.copy").remove(0);
+    let outdated = node.disk.file_content(&copy).unwrap();
+    node.cut(30).unwrap();
+    node.disk.put(&copy, &outdated);
+    node.disk.flip_bits(&node.files("manifest")[0].0, 9, 1).unwrap();
+    let before = node.disk.all_file_contents();
+    assert!(Node::open(&node.disk).is_err());
+    assert_eq!(node.disk.all_file_contents(), before);
+}
+
+#[test]
+fn the_size_of_the_history_is_about_what_removing_it_frees() {
+    let text = |_| Command::put_all(vec![(key(0), Value::new(vec![b'x'; 5000]).unwrap())]);
+    for model in [Model::new((0..100).map(text)), Model::new((0..100).map(|_| put(0, 5000)))] {
+        let mut node = Node::at(&model, 100);
+        let counted = node.storage.usage().history_bytes;
+        let before =
+            node.storage.usage().value_table_bytes + node.storage.usage().history_table_bytes;
+        node.cut(100).unwrap();
+        let freed = before - node.storage.usage().value_table_bytes;
+        assert!(counted.abs_diff(freed) < freed / 10, "{counted} were counted, {freed} freed");
+    }
+}
+
+#[test]
+fn the_largest_recent_record_does_not_count() {
+    let delete = Command::Txn(vec![TxnOp::Delete { keys: KeyRange::all() }].into());
+    let puts = |count| (0..count).map(|number| put(number, 5000));
+    let model = Model::new(puts(50).chain([delete]).chain(puts(10)));
+    let mut node = Node::at(&model, 61);
+    assert_eq!(node.storage.cutoff_for_size(50_000, 50), None);
+    node.keep(50_000).unwrap();
+    assert!((40..=50).contains(&node.records_start()), "later it counts, but the delete stays");
+}
+
+#[test]
+fn small_history_tables_are_merged() {
+    let model = Model::new((0..100).map(|number| put(number, 1)));
+    let mut node = Node::at(&model, 1);
+    for end in 2..=100 {
+        node.apply(&model, end).and_then(|()| node.checkpoint()).unwrap();
+        node.maintain(Goals::default()).unwrap();
+    }
+    assert!(node.files("history").len() < 20);
+    assert_eq!((node.records_start(), node.restarted().check(&model)), (0, Ok(())));
+}
+
+#[test]
+fn a_lost_table_is_repaired_by_a_peer_that_has_only_its_records_after_the_cutoff() {
+    let model = Model::new((0..20).map(|number| put(number, 1)));
+    let [mut node, mut peer] = [20, 20].map(|end| Node::at(&model, end));
+    peer.cut(7).unwrap();
+    node.disk.erase(&node.files("history")[0].0);
+    node.scrub_and_repair(&[&peer]).unwrap();
+    assert_eq!(node.storage.usage().damaged_tables, 1, "it does not know that cutoff");
+    node.cut(7).and_then(|()| node.scrub_and_repair(&[&peer])).unwrap();
+    assert_eq!((node.records_start(), node.restarted().check(&model)), (7, Ok(())));
+}
+
+#[test]
+fn a_node_that_rejoins_reuses_its_tables_for_an_older_or_a_newer_snapshot() {
+    let model = Model::new((0..120).map(|number| put(number % 70, 3000)));
+    for leader_end in [80, 100, 120] {
+        let leader = Node::at(&model, leader_end);
+        let mut old = Node::at(&model, 100);
+        old.cut(75).unwrap();
+        let disk = MemDisk::new();
+        for (path, bytes) in old.disk.all_file_contents() {
+            disk.put(&Path::new("/old").join(path.strip_prefix("/").unwrap()), &bytes);
+        }
+        let os = Os { disk: Arc::new(disk.clone()), ..Os::system() };
+        Storage::move_tables(&os, Path::new("/old"), Path::new("/")).unwrap();
+        let mut node = Node::open(&disk).unwrap().restarted();
+        assert_eq!(node.next(), 0);
+        assert!(node.install_from(&leader).unwrap() < leader.disk.used_bytes() / 3);
+        assert_eq!((node.records_start(), node.restarted().check(&model)), (75, Ok(())));
+        node.apply(&model, 120).unwrap();
+        node.check(&model).unwrap();
+    }
+}
+
+#[test]
+fn the_cache_is_cleared_when_few_values_hold_the_pages_of_many() {
+    let puts = (0..100).map(|number| put(number, 1000));
+    let delete = Command::Txn(
+        vec![TxnOp::Delete {
+            keys: KeyRange::prefix(b"k".to_vec()).intersect(b"k10".to_vec(), None),
+        }]
+        .into(),
+    );
+    let model = Model::new(puts.chain([delete]));
+    let mut node = Node::open(&MemDisk::new()).unwrap();
+    node.storage.set_cache_bytes(200_000);
+    for (end, is_cached) in [(100, true), (101, false)] {
+        node.apply(&model, end).and_then(|()| node.checkpoint()).unwrap();
+        node.maintain(Goals::default()).unwrap();
+        assert_eq!(node.storage.dir.cache.value(0).is_some(), is_cached);
+    }
 }
 
 #[test]
@@ -626,7 +776,7 @@ fn a_closed_storage_changes_no_file() {
     assert!(
         node.install_from(&Node::at(&model, 40)).is_err()
             && node.checkpoint().is_err()
-            && node.maintain(keep(0)).is_err()
+            && node.cut(20).is_err()
     );
     assert_eq!(node.disk.mutating_call_count(), calls);
 }

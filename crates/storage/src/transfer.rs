@@ -1,5 +1,6 @@
 //! Copies a snapshot to another node, as one stream: the manifest, the value tables, the history
-//! tables and the checkpoint. The receiver skips the tables whose numbers it has.
+//! tables and the checkpoint. The receiver skips the tables whose numbers it has, and the history
+//! before its cutoff.
 //!
 //! Its own tables are enough for those numbers: an old value that a later state or a later change
 //! has was in the receiver's index too. For the same reason, it takes no history that is older than
@@ -17,7 +18,7 @@ use crate::directory::{FileKind, FileWriter};
 use crate::manifest::{
     CheckpointMeta, FileMeta, HistoryMeta, MANIFEST_MAX_BYTES, Manifest, TableMeta, invalid,
 };
-use crate::snapshot::{Checkpoint, Snapshot};
+use crate::snapshot::{Checkpoint, Skipped, Snapshot};
 use crate::table::Table;
 use crate::version::{TableSet, from_number};
 use crate::{Storage, live_ids};
@@ -86,6 +87,8 @@ pub struct IncomingSnapshot {
     total_bytes: u64,
     /// The tables before this are skipped.
     own_end: Option<Frontier>,
+    /// The tables that end there, if they are not those of the state.
+    reused: Option<TableSet>,
     position: u64,
     manifest: Vec<u8>,
     /// `None` until the manifest is complete.
@@ -104,6 +107,7 @@ impl IncomingSnapshot {
             storage,
             total_bytes,
             own_end,
+            reused: None,
             position: 0,
             manifest,
             checkpoint,
@@ -164,11 +168,17 @@ impl IncomingSnapshot {
         self.own_end.take_if(|own| {
             own.value_id > checkpoint.value_id || own.sequence > checkpoint.sequence
         });
+        self.reused =
+            self.own_end.and_then(|_| self.storage.reusable_tables(checkpoint.frontier()));
+        self.own_end = self.reused.as_ref().map(|tables| tables.end).or(self.own_end);
         let own = self.own_end.unwrap_or_default();
         let values =
             manifest.values.into_iter().map(|it| (FileKind::Values, it, it.end > own.value_id));
-        let history =
-            manifest.history.into_iter().map(|it| (FileKind::History, it, it.end > own.sequence));
+        let cutoff = self.storage.cutoff().get();
+        let history = manifest.history.into_iter().map(|table| {
+            let is_needed = table.end > own.sequence && table.history.end_index > cutoff;
+            (FileKind::History, table, is_needed)
+        });
         let last = (
             FileKind::Checkpoint,
             TableMeta { file: checkpoint.file, ..TableMeta::default() },
@@ -178,8 +188,7 @@ impl IncomingSnapshot {
             self.parts.extend(is_needed.then_some(Part { offset, kind, meta }));
             offset += meta.file.bytes;
         }
-        (self.tables.end, self.tables.is_history_full) =
-            (checkpoint.frontier(), manifest.is_history_full);
+        self.tables.end = checkpoint.frontier();
         self.checkpoint = Some(checkpoint);
         if offset == self.total_bytes {
             Ok(())
@@ -188,20 +197,16 @@ impl IncomingSnapshot {
         }
     }
 
-    /// Leaves out the oldest history tables that do not fit. If the rest does not fit either, this
-    /// node prunes its own history for the next attempt.
-    fn check_space(&mut self) -> io::Result<()> {
+    /// If the files do not fit, this node collects its garbage for the next attempt.
+    fn check_space(&self) -> io::Result<()> {
         let dir = &self.storage.dir;
         // An earlier attempt may have left files.
         dir.sweep(None)?;
         let free = dir.free_bytes();
-        let mut needed: u64 = self.parts.iter().map(|part| part.meta.file.bytes).sum();
-        self.parts.retain(|part| {
-            let is_surplus = part.kind == FileKind::History && needed > free / 8 * 7;
-            needed -= if is_surplus { part.meta.file.bytes } else { 0 };
-            self.tables.is_history_full |= is_surplus;
-            !is_surplus
-        });
+        let needed: u64 = self.parts.iter().map(|part| part.meta.file.bytes).sum();
+        if needed > free && self.reused.is_none() {
+            self.storage.drop_reusable_tables()?;
+        }
         let wanted =
             self.checkpoint.as_ref().filter(|_| needed > free).map(|it| (needed, it.next_index));
         let before = std::mem::replace(&mut lock(&self.storage.current).wanted, wanted);
@@ -240,7 +245,12 @@ impl IncomingSnapshot {
                     CheckpointMeta { file, ..self.checkpoint.clone().unwrap_or_default() },
                 );
                 let snapshot = Snapshot::new(dir, checkpoint, std::mem::take(&mut self.tables));
-                return Ok(Some(Snapshot { is_partial: self.own_end.is_some(), ..snapshot }));
+                let skipped = match (self.reused.take(), self.own_end) {
+                    (Some(tables), _) => Skipped::Reused(tables),
+                    (None, Some(_)) => Skipped::Own,
+                    (None, None) => Skipped::None,
+                };
+                return Ok(Some(Snapshot { skipped, ..snapshot }));
             }
         };
         let table = Table::new(dir, name, &TableMeta { file, ..meta });
@@ -258,8 +268,11 @@ impl Storage {
     pub fn install(&self, snapshot: &Snapshot, state: Option<&mut State>) -> io::Result<()> {
         let live = state.as_ref().map(|state| live_ids(state.current()));
         let (_flushing, mut writer) = (lock(&self.flushing), lock(&self.writer));
-        let own =
-            if snapshot.is_partial { self.version().tables.clone() } else { TableSet::default() };
+        let own = match &snapshot.skipped {
+            Skipped::None => TableSet::default(),
+            Skipped::Own => self.version().tables.clone(),
+            Skipped::Reused(tables) => tables.clone(),
+        };
         let joined = self.join(own, &snapshot.tables);
         self.commit(&mut writer, snapshot.checkpoint.clone(), |tables| tables.clone_from(&joined))?;
         writer.live = live;
@@ -281,7 +294,8 @@ impl Storage {
         };
         let history = from_number(&received.history, end.sequence);
         if history.first().map_or(received.end.sequence, |first| first.meta.start) > end.sequence {
-            (own.history, own.is_history_full) = (Vec::new(), received.is_history_full);
+            // The sender has removed only what is before a committed cutoff, and these are older.
+            own.history.clear();
         }
         own.history.extend(
             history.iter().map(|table| clip(table, end.sequence, history_from(table, end))),

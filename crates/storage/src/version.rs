@@ -14,7 +14,7 @@ use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, ValueRef};
 use itertools::Itertools;
 
 use crate::directory::{Directory, FileKind};
-use crate::manifest::{TableMeta, invalid};
+use crate::manifest::{CheckpointMeta, Manifest, TableMeta, invalid};
 use crate::records::decode_value;
 use crate::table::Table;
 
@@ -24,7 +24,6 @@ pub(crate) struct TableSet {
     pub(crate) values: Vec<Arc<Table>>,
     pub(crate) history: Vec<Arc<Table>>,
     pub(crate) end: Frontier,
-    pub(crate) is_history_full: bool,
 }
 
 /// The tables that end after this number.
@@ -38,7 +37,30 @@ pub(crate) fn find(tables: &[Arc<Table>], number: u64) -> Result<&Table, ReadErr
     found.map(|table| &**table).ok_or(ReadError::Removed)
 }
 
+/// About the disk space of a value in one of these tables, at the compression ratio of its table.
+pub(crate) fn stored_bytes(tables: &[Arc<Table>], value: ValueRef) -> u64 {
+    let raw_bytes = u64::from(value.value_len);
+    let Ok(table) = find(tables, value.id) else { return raw_bytes };
+    raw_bytes
+        .saturating_mul(table.meta.file.bytes)
+        .div_ceil(table.meta.raw_bytes.max(raw_bytes).max(1))
+}
+
 impl TableSet {
+    /// The tables that a manifest names. Reads no file.
+    pub(crate) fn open(dir: &Arc<Directory>, manifest: &Manifest) -> Self {
+        let open = |kind, tables: &[TableMeta]| {
+            let table =
+                |meta: &TableMeta| Table::new(dir, dir.register(kind, meta.file.number), meta);
+            tables.iter().map(table).collect()
+        };
+        Self {
+            values: open(FileKind::Values, &manifest.values),
+            history: open(FileKind::History, &manifest.history),
+            end: manifest.checkpoint.as_ref().map(CheckpointMeta::frontier).unwrap_or_default(),
+        }
+    }
+
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Arc<Table>> {
         self.values.iter().chain(&self.history)
     }
@@ -81,6 +103,8 @@ impl Version {
             earlier_changes_end: Index::new(history.earlier_changes_end),
             first_unix_ms: history.first_unix_ms,
             last_unix_ms: history.last_unix_ms,
+            times: (history.extremes)
+                .map_or(0..=u64::MAX, |known| known.earliest_unix_ms..=known.latest_unix_ms),
         };
         let spans = tables.history.iter().map(|table| span(table.meta)).collect();
         Arc::new(Self { dir: dir.clone(), tables, spans })

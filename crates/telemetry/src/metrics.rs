@@ -290,9 +290,9 @@ table! {
              refuses writes.";
         history_size: Gauge [] = "bitacora_history_size_bytes"
             "Size of the history on disk: its tables, and the large values that its changes have \
-             replaced, without compression.";
+             replaced, roughly.";
         history_full: Gauge [] = "bitacora_history_full"
-            "1 if `history_max_bytes` or the free disk space limits the history, and not its age; \
+            "1 if `history_max_bytes` has last shortened the history, and not its age or a discard; \
              otherwise 0.";
         damaged_tables: Gauge [] = "bitacora_damaged_tables"
             "Files of values or history that are damaged and not repaired yet.";

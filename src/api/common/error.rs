@@ -242,6 +242,7 @@ impl From<StoreError> for ApiError {
             | StoreError::KeyNotFound
             | StoreError::StateFull { .. }
             | StoreError::LockHeld { .. }
+            | StoreError::AmbiguousTime { .. }
             | StoreError::Internal { .. } => api,
         }
     }

@@ -10,6 +10,7 @@ use axum::http::Method;
 use axum::http::request::Parts;
 use bitacora_admission::Budget;
 use bitacora_state::command::Command;
+use bitacora_state::command::txn::Txn;
 use bitacora_telemetry::metrics::WriteOp;
 use bitacora_types::{Key, RaftId, ValidationError};
 use bytes::Bytes;
@@ -27,7 +28,7 @@ use crate::api::common::paths::KV_PREFIX;
 use crate::api::common::request_trace::trace_context;
 use crate::api::common::write::{self, WriteMeter};
 use crate::api::common::{body, read};
-use crate::store::{ErrorCode, Role, Store, StoreError, WriteOptions};
+use crate::store::{Consistency, ErrorCode, Role, Store, StoreError, WriteOptions};
 
 /// The parameters that an endpoint takes. The router adds them to a request that has a query.
 #[derive(Clone, Copy)]
@@ -152,6 +153,22 @@ impl WriteRequest {
     /// Performs the write, with the request's `Idempotency-Key`.
     pub(crate) async fn submit(&mut self, command: Command) -> Result<Written, ApiError> {
         self.submit_with_len(command, self.body.len()).await
+    }
+
+    /// Serves a transaction that can only read. It gets no entry, and so no record.
+    pub(crate) async fn read(&mut self, txn: Txn) -> Result<Written, ApiError> {
+        self.skip_metrics();
+        let Context { app, head, access, budget, deadline, .. } = &self.context;
+        params::refuse_precondition(&head.headers)?;
+        budget.check_process_memory()?;
+        let command = Command::Txn(txn.clone());
+        let _elements = write::charge_elements(budget, &command)?;
+        read::barrier(app, access, Consistency::Linearizable, *deadline).await?;
+        let principal = self.options.principal.as_ref();
+        app.store.check_rights(principal, &command)?;
+        let _results = budget.acquire(app.store.expected_result_bytes(principal, &command))?;
+        let receipt = app.store.read_txn(txn, &self.options).await?;
+        Ok(Written { receipt, is_minimal: params::prefers_minimal(&head.headers), lease: None })
     }
 
     /// For a request that turns out to be no write.

@@ -365,8 +365,9 @@ fn disk_full(_: &MemberReport, report: &Report) -> CheckResult {
         Severity::Critical.finding(
             "disk_full",
             format!("the disk is full: the node accepts no writes, and {free_mib} MiB are free"),
-            "free space on the disk, but do not delete anything inside the data directory; the \
-             node then resumes automatically. docs/runbooks/BitacoraDiskLow.md has other ways",
+            "free space on the disk, but do not delete anything inside the data directory. Or delete \
+             keys, and give up the history up to that delete: bitacora discard --until INDEX. The \
+             node then resumes automatically. docs/runbooks/BitacoraDiskLow.md has the steps",
         )
     })
 }
@@ -436,7 +437,8 @@ fn apply_blocked(_: &MemberReport, report: &Report) -> CheckResult {
     Some(Severity::Critical.finding(
         "apply_blocked",
         format!("applies no entries: {}", report.apply_blocked.as_ref()?),
-        "free disk space, and start all members. If that does not help, follow \
+        "free disk space, or give up old history with bitacora discard --until INDEX. Start all \
+         members. If that does not help, follow \
          docs/runbooks/BitacoraDataDamaged.md",
     ))
 }
@@ -448,9 +450,7 @@ fn short_history(_: &MemberReport, report: &Report) -> CheckResult {
     (report.history_full && age_ms < HISTORY_AGE_MIN_MS).then(|| {
         Warning.finding(
             "short_history",
-            format!(
-                "history_max_bytes or free disk space limits its history to {age_min} min{writer}"
-            ),
+            format!("history_max_bytes limits the history to {age_min} min{writer}"),
             "older changes cannot be read or undone. Write less, or raise history_max_bytes and \
              enlarge the volume",
         )

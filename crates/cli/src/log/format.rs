@@ -7,7 +7,7 @@ use similar::algorithms::{Capture, Compact, Replace, myers};
 use similar::{DiffOp, group_diff_ops};
 use tokio::time::Instant;
 
-use crate::kv::{format_key, format_value};
+use crate::kv::{DAMAGED, format_key, format_value};
 use crate::output::{self, escape_and_truncate, or_dash};
 
 /// A line names this many keys, each with values of this many characters.
@@ -48,6 +48,11 @@ fn format_action(record: &Record) -> String {
         "write" => String::new(),
         "undo" => format!("undo of {}", or_dash(record.undoes)),
         "discard" => format!("discard all records up to {}", or_dash(record.until)),
+        "retention" => format!(
+            "{} removes all records up to {}",
+            or_dash(record.limit.as_ref()),
+            or_dash(record.until)
+        ),
         "leader" => format!("{} leads in term {}", or_dash(record.node.as_ref()), record.term),
         "membership" => match (names(&record.voters), names(&record.learners)) {
             (voters, learners) if learners.is_empty() => format!("voters {voters}"),
@@ -72,8 +77,7 @@ fn list<T>(items: &[T], format: impl Fn(&T) -> String) -> String {
 }
 
 fn format_change(KeyChange { item, op, prev, .. }: &KeyChange) -> String {
-    let value =
-        |it: &Item| format_value(it.value.as_deref(), it.value_base64.as_deref(), CHARS_SHOWN);
+    let value = |item| format_value(item, CHARS_SHOWN);
     let key = format_key(item, CHARS_SHOWN);
     let was = prev.as_ref().map_or_else(|| "new".to_owned(), |prev| format!("was {}", value(prev)));
     match op.as_str() {
@@ -120,6 +124,9 @@ fn compare(old: &[&str], new: &[&str]) -> Vec<DiffOp> {
 
 /// Two different values that are not text must differ here too.
 fn text(item: &Item) -> String {
+    if item.damaged == Some(true) {
+        return DAMAGED.to_owned();
+    }
     let binary = || format!("base64:{}", item.value_base64.as_deref().unwrap_or_default());
     item.value.clone().unwrap_or_else(binary)
 }
@@ -155,6 +162,14 @@ mod tests {
             (
                 json!({"kind": "undo", "undoes": 7, "changes": [delete]}),
                 "undo of 7: b deleted (was 1)",
+            ),
+            (
+                json!({"kind": "retention", "limit": "history_max_age", "until": 7}),
+                "history_max_age removes all records up to 7",
+            ),
+            (
+                json!({"kind": "write", "changes": [{"op": "put", "key": "a", "damaged": true}]}),
+                "a = <damaged on this node> (new)",
             ),
             (json!({"kind": "leader", "node": "node2"}), "node2 leads in term 3"),
             (json!({"kind": "token", "action": "create", "name": "ci"}), "create token ci"),

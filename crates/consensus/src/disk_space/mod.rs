@@ -9,16 +9,18 @@
 //!   refuses writes that do not fit into its existing log files. If these files were full, it could
 //!   not even store a vote.
 
-mod retention;
+mod maintenance;
 mod tracker;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bitacora_config::LogConfig;
+use bitacora_os::lock;
 use bitacora_peer::{Refusal, RefusalReason};
+use bitacora_state::command::Command;
 use bitacora_tasks::OnError;
 use bitacora_types::{Index, RaftId, whole_ms};
 use futures_util::future::join_all;
@@ -28,7 +30,7 @@ pub use self::tracker::WriteCapacity;
 
 use self::tracker::{SpaceTracker, quorum_space};
 use super::control::{ControlRequest, ControlResponse, send_control_request};
-use super::followers::{DiskSpace, SpaceLevel};
+use super::followers::{DiskSpace, HistoryLimits, SpaceLevel};
 use super::raft::error::StartError;
 use super::raft::{BlockedApply, Entry, Raft, is_write};
 use super::status::Role;
@@ -52,6 +54,8 @@ const VOTE_RESERVE_BYTES: u64 = 256 << 10;
 pub struct DiskSpaceMonitor {
     raft: Raft,
     space: Arc<SpaceTracker>,
+    /// What this node reports to its leader.
+    history_limits: Arc<Mutex<Option<HistoryLimits>>>,
 }
 
 impl DiskSpaceMonitor {
@@ -59,12 +63,43 @@ impl DiskSpaceMonitor {
         let context = raft.context();
         let space =
             SpaceTracker::new(context.os.disk.clone(), data_dir, log, context.health.clone());
-        Self { raft, space: Arc::new(space) }
+        Self { raft, space: Arc::new(space), history_limits: Arc::default() }
     }
 
     /// The space on this node's disk.
     pub fn local_space(&self) -> DiskSpace {
         self.space.current()
+    }
+
+    /// The size of this node's file system; `u64::MAX` if it is unknown.
+    pub(crate) fn volume_bytes(&self) -> u64 {
+        self.space.volume_bytes()
+    }
+
+    pub(crate) fn set_history_limits(&self, limits: HistoryLimits) {
+        *lock(&self.history_limits) = Some(limits);
+    }
+
+    /// Responds to a leader that knows this committed cutoff.
+    pub(crate) fn handle_poll(&self, cutoff: Index, base: ControlResponse) -> ControlResponse {
+        let space = self.local_space();
+        // This node may have no space for the entries up to the one that has set the cutoff.
+        if space.level != SpaceLevel::Enough || self.is_apply_waiting_for_space() {
+            self.raft.storage().raise_cutoff(cutoff);
+        }
+        ControlResponse {
+            disk: Some(space),
+            history_limits: *lock(&self.history_limits),
+            wall_unix_ms: Some(self.raft.context().os.clock.wall_unix_ms()),
+            ..base
+        }
+    }
+
+    fn is_apply_waiting_for_space(&self) -> bool {
+        matches!(
+            self.raft.blocked_apply(),
+            Some(BlockedApply::Flush(_) | BlockedApply::Snapshot { .. })
+        )
     }
 
     /// What this leader may accept, given its disk and those of the others.
@@ -101,15 +136,21 @@ impl DiskSpaceMonitor {
         let space = &self.space;
         let (now, log) = (space.current(), self.raft.wal().preallocated_bytes());
         let wanted = bytes.saturating_add(VOTE_RESERVE_BYTES.min(space.segment_size_bytes / 4));
-        let has_writes = || entries.iter().any(is_write);
+        let has_writes = || entries.iter().any(|entry| is_write(entry) && !raises_cutoff(entry));
         let shortage = space.shortage_for_entry(bytes);
-        // The log must not take the space for which applying waits.
+        // The log must not take the space for which applying waits. But a discard may be behind the
+        // writes that were in flight.
         let is_waiting = now.level != SpaceLevel::Enough
             && matches!(self.raft.blocked_apply(), Some(BlockedApply::Flush(_)));
+        let waiting_bytes =
+            if is_waiting { space.waiting_bytes.load(Ordering::Relaxed) } else { 0 };
         let fits = shortage.is_none()
-            && !is_waiting
+            && waiting_bytes < space.segment_size_bytes
             && (now.level != SpaceLevel::Reserve || log >= wanted);
         if fits || !has_writes() {
+            space
+                .waiting_bytes
+                .store(if is_waiting { waiting_bytes + bytes } else { 0 }, Ordering::Relaxed);
             if !entries.is_empty() {
                 space.refused_bytes.store(0, Ordering::Relaxed);
             }
@@ -244,7 +285,8 @@ impl DiskSpaceMonitor {
         let me = self.raft.context().me.node;
         let others: Vec<_> = status.members.iter().filter(|m| m.node != me).cloned().collect();
         let cluster_id = self.raft.context().me.cluster.to_string();
-        let request = ControlRequest::DiskSpace { cluster_id };
+        let cutoff = self.raft.storage().cutoff().get();
+        let request = ControlRequest::DiskSpace { cluster_id, cutoff };
         let responses = others.iter().map(|other| {
             send_control_request(&*self.raft.context().transport, &other.url, &request)
         });
@@ -257,6 +299,9 @@ impl DiskSpaceMonitor {
             let now_ms = whole_ms(self.raft.context().os.clock.monotonic());
             let clock = theirs.map(|theirs| theirs.saturating_sub(now_ms));
             self.raft.followers().set_clock_origin(other.node, clock);
+            if let Some(limits) = response.as_ref().and_then(|it| it.history_limits) {
+                self.raft.followers().set_history_limits(other.node, limits);
+            }
             self.raft.followers().record_space_and_format(
                 other.node,
                 response.and_then(|it| it.disk),
@@ -299,6 +344,10 @@ impl DiskSpaceMonitor {
             log_quorum_capacity(&now);
         }
     }
+}
+
+fn raises_cutoff(entry: &Entry) -> bool {
+    entry.content().is_ok_and(|content| content.command().is_some_and(Command::raises_cutoff))
 }
 
 /// The level of a disk, and the space above its reserve for each of the `checks` that use this report.

@@ -10,7 +10,8 @@
 //! - Near the reserve, a leader paces large writes, so that at most about one of them takes from it.
 //! - Internal entries (votes, a new leader's first entry, memberships, writes
 //!   that were accepted before) are never refused: the reserve is for them.
-//! - Deletes may use the upper half of the reserve: with them a client frees space.
+//! - Deletes may use the upper half of the reserve. A discard then frees their space, and is never
+//!   refused.
 
 use std::io;
 use std::path::PathBuf;
@@ -56,9 +57,12 @@ pub(super) struct SpaceTracker {
     /// Bytes of the log that are kept although a snapshot covers them.
     pub(super) keep_bytes: u64,
     latest: Mutex<DiskSpace>,
+    volume_bytes: AtomicU64,
     write_capacity: Mutex<WriteCapacity>,
     /// Bytes needed for the entries that were refused last; 0: entries were accepted since.
     pub(super) refused_bytes: AtomicU64,
+    /// Bytes of the entries that were accepted while applying has waited for space.
+    pub(super) waiting_bytes: AtomicU64,
     /// Bytes of writes that may be admitted until the next check. Later checks repay an overdraft.
     admissible_bytes: Mutex<i64>,
 }
@@ -81,18 +85,20 @@ impl SpaceTracker {
             segment_size_bytes,
             keep_bytes: log.keep_bytes,
             latest: Mutex::new(latest),
+            volume_bytes: AtomicU64::new(u64::MAX),
             write_capacity: Mutex::new(WriteCapacity {
                 level: SpaceLevel::Enough,
                 low_space_voters: Arc::default(),
             }),
             refused_bytes: AtomicU64::new(0),
+            waiting_bytes: AtomicU64::new(0),
             admissible_bytes: Mutex::new(i64::MAX),
         }
     }
 
-    /// The size of the file system. Blocks.
+    /// The size of the file system at the last check. Unlimited if it does not say.
     pub(super) fn volume_bytes(&self) -> u64 {
-        self.disk.space(&self.dir).map_or(u64::MAX, |space| space.size)
+        self.volume_bytes.load(Ordering::Relaxed)
     }
 
     /// The result of the last check.
@@ -169,7 +175,9 @@ impl SpaceTracker {
 
     /// Free bytes. If less than one log file is free beyond `enough`, the log deletes spare files.
     fn free_bytes(&self, enough: u64, wal: &bitacora_wal::Handle) -> io::Result<u64> {
-        let free = self.disk.space(&self.dir)?.free;
+        let volume = self.disk.space(&self.dir)?;
+        self.volume_bytes.store(volume.size, Ordering::Relaxed);
+        let free = volume.free;
         let beyond = free.saturating_sub(enough);
         let released = if beyond < self.segment_size_bytes {
             wal.allow_many_spares(false)

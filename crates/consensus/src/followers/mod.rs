@@ -5,12 +5,14 @@
 mod append_history;
 mod catch_up;
 mod disk;
+mod history;
 pub(crate) mod links;
 mod member_status;
 mod progress;
 mod vote_history;
 
 pub use self::disk::{DiskSpace, SpaceLevel};
+pub(crate) use self::history::HistoryLimits;
 pub(crate) use self::member_status::PROMOTION_LAG_MAX;
 pub use self::member_status::{ClusterHealth, Liveness, MemberStatus, VOTER_LAG_MAX_ENTRIES};
 pub use self::progress::LogSync;

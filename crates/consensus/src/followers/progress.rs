@@ -26,6 +26,7 @@ use tokio::sync::watch;
 use super::append_history::AppendHistory;
 use super::catch_up::CatchUpEstimator;
 use super::disk::DiskSpace;
+use super::history::HistoryLimits;
 use super::links::Links;
 use super::vote_history::VoteHistory;
 use bitacora_api::SnapshotProgress;
@@ -96,6 +97,8 @@ struct FollowerProgress {
     acknowledged: Option<Position>,
     /// How full its disk was when this leader last asked.
     disk: Option<DiskSpace>,
+    /// What it has last reported to this leader.
+    history_limits: Option<HistoryLimits>,
     /// The newest format that it knows, as it said when this leader last asked.
     format: Option<Format>,
     /// See [`ProgressTracker::clock_origin_unix_ms`].
@@ -396,10 +399,20 @@ impl ProgressTracker {
         follower.format = format;
     }
 
+    /// The limits that `node` has last reported to this leader.
+    pub(crate) fn history_limits(&self, node: RaftId) -> Option<HistoryLimits> {
+        self.table().members.get(&node)?.history_limits
+    }
+
+    pub(crate) fn set_history_limits(&self, node: RaftId, limits: HistoryLimits) {
+        self.table().members.entry(node).or_default().history_limits = Some(limits);
+    }
+
     /// Clears the polled values: only a leader polls.
     pub(crate) fn clear_poll_results(&self) {
         for follower in self.table().members.values_mut() {
             (follower.disk, follower.format, follower.clock) = (None, None, None);
+            follower.history_limits = None;
         }
     }
 

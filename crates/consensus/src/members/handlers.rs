@@ -68,9 +68,8 @@ impl Cluster {
                 let (node, joined_at) = (RaftId::new(raft_id), Index::new(joined_at));
                 self.handle_membership_check(node, joined_at, at, base).await
             }
-            ControlRequest::DiskSpace { .. } => {
-                let wall_unix_ms = Some(self.inner.raft.context().os.clock.wall_unix_ms());
-                ControlResponse { disk: Some(self.inner.disks.local_space()), wall_unix_ms, ..base }
+            ControlRequest::DiskSpace { cutoff, .. } => {
+                self.inner.disks.handle_poll(Index::new(cutoff), base)
             }
             ControlRequest::RemainingLeases { term, from, .. } => {
                 ControlResponse { leases: remaining_leases(&self.inner.raft, term, from), ..base }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_os::lock;
-use bitacora_state::command::{Cutoff, Outcome};
+use bitacora_state::command::Outcome;
 use bitacora_state::{StateHash, StateView};
 use bitacora_storage::Storage;
 use bitacora_telemetry::TraceContext;
@@ -494,11 +494,6 @@ impl Raft {
                 written.map(Some).inspect_err(|error| self.context().health.report_failure(error))
             }
         }
-    }
-
-    /// Records before this time have expired, and those before this index are discarded.
-    pub(crate) fn history_cutoff(&self) -> Cutoff {
-        self.inner.machine.history_cutoff()
     }
 
     /// Why this node does not apply the next entry, if it cannot.

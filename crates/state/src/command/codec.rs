@@ -25,7 +25,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::txn::{Txn, TxnKind};
 use super::{
-    Command, Cutoff, Expiry, Format, Precondition, Principal, Proposal, TokenChange,
+    Command, Cutoff, Expiry, Format, Precondition, Principal, Proposal, Retention, TokenChange,
     UnsupportedFormat,
 };
 
@@ -50,6 +50,7 @@ const KIND_EXPIRE_TOKEN: u8 = 16;
 const KIND_UNDO: u8 = 17;
 const KIND_DISCARD: u8 = 18;
 const KIND_DECLARE_TOKEN: u8 = 19;
+const KIND_RETENTION: u8 = 20;
 
 /// Why bytes cannot be decoded as a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -137,6 +138,7 @@ const fn command_kind(command: &Command) -> u8 {
         Command::Token(TokenChange::Expire { .. }) => KIND_EXPIRE_TOKEN,
         Command::Token(TokenChange::Declare { .. }) => KIND_DECLARE_TOKEN,
         Command::Discard(_) => KIND_DISCARD,
+        Command::Retention(_) => KIND_RETENTION,
     }
 }
 
@@ -180,6 +182,7 @@ fn put_body(out: &mut BytesMut, command: &Command) {
             out.put_u64_le(index.get());
             out.put_u64_le(*unix_ms);
         }
+        Command::Retention(retention) => out.put_slice(&retention.to_bytes()),
     }
 }
 
@@ -219,6 +222,7 @@ fn encoded_size_hint(command: &Command) -> usize {
         Command::Delete { key, .. } => one(key, None),
         Command::Idempotent { id, command } => 2 + id.as_str().len() + encoded_size_hint(command),
         Command::Discard(_) => 16,
+        Command::Retention(_) => Retention::BYTES,
         // The buffer grows while they are encoded.
         Command::Txn(_) | Command::Upgrade { .. } | Command::Cancel { .. } | Command::Token(_) => 0,
     }
@@ -325,6 +329,12 @@ impl<'a> Decoder<'a> {
             }
             KIND_DECLARE_TOKEN => Command::Token(self.read_token_declaration()?),
             KIND_EXPIRE_TOKEN => Command::Token(self.read_token_expiration()?),
+            KIND_RETENTION => {
+                let bytes: [u8; Retention::BYTES] = self.array("retention")?;
+                let [found, ..] = bytes;
+                let unknown = DecodeError::Unknown { what: "limit of the history", found };
+                Command::Retention(Retention::from_bytes(&bytes).ok_or(unknown)?)
+            }
             kind => self.body(kind)?,
         })
     }

@@ -12,8 +12,10 @@ impl Format {
     pub const OLDEST: Self = Self(12);
     /// Adds declared credentials.
     pub const DECLARATIONS: Self = Self(13);
+    /// Adds retention as an entry.
+    pub const RETENTION: Self = Self(14);
     /// The newest format that this release reads.
-    pub const NEWEST: Self = Self::DECLARATIONS;
+    pub const NEWEST: Self = Self::RETENTION;
 
     /// Any format, for example that of a peer with a newer release.
     pub const fn new(number: u8) -> Self {

@@ -21,7 +21,8 @@ pub use self::token::{
 
 use std::collections::BTreeSet;
 
-use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Value, WriteId};
+use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Value, WriteId, names};
+use bytes::{Buf, BufMut};
 
 use self::txn::{Txn, TxnError, TxnKind, TxnOp, TxnResult};
 
@@ -79,6 +80,57 @@ pub enum Command {
     Token(TokenChange),
     /// Makes the older records unreadable, so that nodes may remove them. It changes no key.
     Discard(Cutoff),
+    /// Like `Discard`, but from the leader, because the history has reached a limit.
+    Retention(Retention),
+}
+
+/// Why and where the leader cuts the history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Retention {
+    /// Its time is not before that of any record that is removed.
+    pub cutoff: Cutoff,
+    /// No entry from this index up to the cutoff has changed a key. So a watch can still begin here.
+    pub changes_end: Index,
+    pub limit: HistoryLimit,
+}
+
+names! {
+    /// The option whose limit the history has reached.
+    HistoryLimit {
+        Size = "history_max_bytes",
+        Age = "history_max_age",
+    }
+}
+
+impl Retention {
+    /// The length of [`Self::to_bytes`].
+    pub(crate) const BYTES: usize = 25;
+
+    /// The same in proposals, snapshots and the hash of the state. Never only zeros.
+    pub(crate) fn to_bytes(self) -> [u8; Self::BYTES] {
+        let mut bytes = [0; Self::BYTES];
+        let mut out = bytes.as_mut_slice();
+        out.put_u8(match self.limit {
+            HistoryLimit::Size => 1,
+            HistoryLimit::Age => 2,
+        });
+        out.put_u64_le(self.cutoff.index.get());
+        out.put_u64_le(self.cutoff.unix_ms);
+        out.put_u64_le(self.changes_end.get());
+        bytes
+    }
+
+    /// `None` if the first byte is no limit.
+    pub(crate) fn from_bytes(bytes: &[u8; Self::BYTES]) -> Option<Self> {
+        let mut input = bytes.as_slice();
+        let limit = match input.get_u8() {
+            1 => HistoryLimit::Size,
+            2 => HistoryLimit::Age,
+            _ => return None,
+        };
+        let cutoff = Cutoff { index: Index::new(input.get_u64_le()), unix_ms: input.get_u64_le() };
+        Some(Self { cutoff, changes_end: Index::new(input.get_u64_le()), limit })
+    }
 }
 
 /// A point in the history: an index and a time.
@@ -125,6 +177,7 @@ impl Command {
         match self {
             Self::Idempotent { command, .. } => command.format(),
             Self::Token(TokenChange::Declare { .. }) => Format::DECLARATIONS,
+            Self::Retention(_) => Format::RETENTION,
             Self::Put { .. }
             | Self::Delete { .. }
             | Self::Txn(_)
@@ -146,7 +199,8 @@ impl Command {
             Self::Idempotent { .. }
             | Self::Cancel { .. }
             | Self::Upgrade { .. }
-            | Self::Token(_) => self,
+            | Self::Token(_)
+            | Self::Retention(_) => self,
         }
     }
 
@@ -174,7 +228,8 @@ impl Command {
             | Self::Upgrade { .. }
             | Self::Cancel { .. }
             | Self::Token(_)
-            | Self::Discard(_) => StateGrowth::None,
+            | Self::Discard(_)
+            | Self::Retention(_) => StateGrowth::None,
             Self::Txn(txn) => txn.growth(),
         }
     }
@@ -191,6 +246,11 @@ impl Command {
             }
             command => matches!(command, Self::Delete { .. } | Self::Discard(_)),
         }
+    }
+
+    /// Whether it only removes history. A full disk does not refuse it.
+    pub fn raises_cutoff(&self) -> bool {
+        matches!(self.without_write_id(), Self::Discard(_) | Self::Retention(_))
     }
 
     /// Whether its outcome may have values.

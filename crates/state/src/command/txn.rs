@@ -68,6 +68,12 @@ impl Txn {
         })
     }
 
+    /// Whether it changes nothing, whichever conditions hold.
+    pub fn is_read_only(&self) -> bool {
+        !self
+            .has_op(|op| !matches!(op, TxnOp::Get { .. } | TxnOp::List { .. } | TxnOp::Scan { .. }))
+    }
+
     /// How much space it may need.
     pub(super) fn growth(&self) -> StateGrowth {
         let growth = |op: &TxnOp| match op {

@@ -8,7 +8,7 @@ use bytes::{Buf, BufMut};
 
 use super::{Action, HistoryItem, RecordHeader, RecordOutcome, Rejection, TokenAction};
 use crate::changes::KeyChange;
-use crate::command::Format;
+use crate::command::{Format, HistoryLimit};
 use crate::entry_codec::{EntryHeader, put_content, put_header, put_key_len};
 use crate::kv::with_digest;
 
@@ -138,6 +138,11 @@ fn put_action(out: &mut Vec<u8>, action: &Action) {
             out.put_u8(12);
             out.put_u64_le(index.get());
         }
+        Action::Retention { first, limit } => {
+            out.put_u8(13);
+            out.put_u64_le(first.get());
+            put_text(out, Some(limit.as_str()));
+        }
     }
 }
 
@@ -158,6 +163,10 @@ fn get_action(input: &mut &[u8]) -> Option<Action> {
         10 => Action::Leader(get_optional(input).ok()?),
         11 => Action::Membership { voters: get_names(input)?, learners: get_names(input)? },
         12 => Action::Discard(get_index(input)?),
+        13 => Action::Retention {
+            first: get_index(input)?,
+            limit: get_one_of(input, HistoryLimit::ALL, HistoryLimit::as_str)?,
+        },
         _ => return None,
     })
 }

@@ -8,7 +8,7 @@ use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, TokenId, V
 
 use super::{ENTRY_FIXED, Form, SnapshotError};
 use crate::changes::ChangeHistory;
-use crate::command::{Format, TokenOutcome, decode_outcome, decode_token};
+use crate::command::{Format, Retention, TokenOutcome, decode_outcome, decode_token};
 use crate::dedup::{WriteRecord, record_digest};
 use crate::entry_codec::EntryHeader;
 use crate::kv::{StateHash, StateView, entry_digest, with_digest};
@@ -143,9 +143,16 @@ impl<'a, R: Read> Decoder<'a, R> {
         view.compacted_index = Index::new(self.u64("compacted index")?);
         view.discarded.index = Index::new(self.u64("discarded index")?);
         view.discarded.unix_ms = self.u64("discarded time")?;
+        if view.format() >= Format::RETENTION {
+            let bytes = self.array("retention")?;
+            view.retention = Retention::from_bytes(&bytes);
+            if view.retention.is_none() && bytes != [0; Retention::BYTES] {
+                return Err(SnapshotError::Corrupt("its retention is not valid"));
+            }
+        }
         let (sequence, value_id) = (self.u64("frontier")?, self.u64("frontier")?);
         let (changes_end, index) = (Index::new(self.u64("revision")?), view.next_index());
-        if changes_end.max(view.discarded.index) > index
+        if changes_end.max(view.cutoff().index) > index
             || i64::try_from(sequence.max(value_id)).is_err()
         {
             return Err(SnapshotError::Corrupt("its counters are not valid"));

@@ -86,7 +86,7 @@ pub(super) fn local_report(app: &App) -> Report {
         memory_max_bytes: app.config.limits.memory_max_bytes,
         history_age_ms: (app.store.with_state(StateView::history_start_unix_ms))
             .map(|start| app.store.wall_unix_ms().saturating_sub(start)),
-        history_full: app.store.storage_usage().is_history_full,
+        history_full: app.store.with_state(StateView::is_history_full),
         largest_writer: app.store.largest_writer(),
         damaged_tables: app.store.storage_usage().damaged_tables,
         apply_blocked: app.store.blocked_apply().map(|why| why.to_string()),

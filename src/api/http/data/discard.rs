@@ -32,7 +32,10 @@ pub(crate) async fn discard(mut write: WriteRequest) -> Result<Response, ApiErro
         params::bad_parameter("until", "must be the index of the last record to discard")
     })?;
     let Context { app, access, budget, deadline, .. } = &write.context;
-    read::barrier(app, access, Consistency::Linearizable, *deadline).await?;
+    // On a full disk, applying may wait for this discard, and so would the barrier.
+    if until >= app.store.next_index() {
+        read::barrier(app, access, Consistency::Linearizable, *deadline).await?;
+    }
     let cutoff = app.store.cutoff_after(budget, *deadline, until).await?;
     Ok(write.submit(Command::Discard(cutoff)).await?.into_response())
 }

@@ -379,7 +379,12 @@ pub(crate) async fn wait_until_fresh(
         None => options.at,
         Some(unix_ms) => {
             let find = move |store: &Store| store.index_at(unix_ms);
-            Some(app.store.run_cached_first(&context.budget, context.deadline, find).await?)
+            Some(
+                app.store
+                    .run_blocking(&context.budget, context.deadline, find)
+                    .await?
+                    .map_err(StoreError::from)?,
+            )
         }
     };
     failed.disarm();

@@ -9,7 +9,7 @@ use super::get;
 use super::records::change_json;
 use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
-use crate::api::common::fields::{json_len, to_json};
+use crate::api::common::fields::{item, json_len, to_json};
 use crate::api::common::read;
 use crate::api::http::extract::Context;
 use crate::api::http::params::{self, Param, ParamKind};
@@ -58,5 +58,5 @@ pub(crate) async fn history(
 fn entry(change: &KeyChange<KeyEntry>) -> api::KeyChange {
     let (index, time_ms) = (Some(change.index.get()), Some(change.header.wall_unix_ms));
     let author = Some(change.header.author.as_str().to_owned());
-    api::KeyChange { index, time_ms, author, ..change_json(change) }
+    api::KeyChange { index, time_ms, author, ..change_json(change, item) }
 }

@@ -186,7 +186,7 @@ impl LogFeed {
 
     fn encode(&self, items: Vec<HistoryItem>) -> Chunks {
         let source = (&self.app.store, &self.budget);
-        records::encode_lines(source, items, self.framing, records::header_json)
+        records::encode_lines(source, items, self.framing, records::View::Log)
     }
 
     /// An error in the first chunk is still the response. A later one breaks the connection.

@@ -1,6 +1,7 @@
 //! A point in the history, as a parameter: an index, a time, a date or an age.
 
 use bitacora_os::clock::{parse_rfc3339, rfc3339};
+use bitacora_state::CLOCK_SKEW_MAX_MS;
 use bitacora_types::{Index, parse_duration, whole_ms};
 
 use crate::api::common::error::ApiError;
@@ -8,8 +9,6 @@ use crate::api::http::extract::Context;
 use crate::api::http::params;
 use crate::store::{Store, StoreError};
 
-/// How far the clock of a client may be ahead.
-const CLOCK_SKEW_MAX_MS: u64 = 5000;
 const DAY_MS: u64 = 86_400_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,7 +61,7 @@ impl Moment {
             Self::Index(index) => Ok(index),
             Self::Time(first, _) => {
                 let find = move |store: &Store| store.index_from(first);
-                app.store.run_cached_first(budget, *deadline, find).await
+                Ok(app.store.run_blocking(budget, *deadline, find).await??)
             }
         }
     }
@@ -74,7 +73,7 @@ impl Moment {
             Self::Index(index) => Ok(index.next()),
             Self::Time(_, last) => {
                 let find = move |store: &Store| store.index_after(last);
-                app.store.run_cached_first(budget, *deadline, find).await
+                Ok(app.store.run_blocking(budget, *deadline, find).await??)
             }
         }
     }

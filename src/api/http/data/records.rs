@@ -3,19 +3,31 @@
 use std::fmt::Write;
 
 use bitacora_admission::Budget;
-use bitacora_api::{self as api, Record};
-use bitacora_state::{Action, HistoryItem, RecordHeader, RecordOutcome};
-use bitacora_types::{Index, KeyEntry, NodeName};
+use bitacora_api::{self as api, Item, Record, WatchEvent};
+use bitacora_state::{
+    Action, HistoryItem, ReadError, RecordHeader, RecordOutcome, Salvage, Salvaged,
+};
+use bitacora_types::{Index, Key, NodeName};
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::StreamExt;
 
 use super::framing::Framing;
 use crate::api::common::feed::{self, Chunks};
-use crate::api::common::fields::{item, key_item, to_json};
-use crate::store::{KeyChange, Store, into_batches};
+use crate::api::common::fields::{item, key_item, metadata_item, to_json};
+use crate::store::{KeyChange, Store, StoreError, into_batches};
 
-pub(super) fn change_json(
-    KeyChange { key, before, after, .. }: &KeyChange<KeyEntry>,
+fn salvaged_item(key: &Key, entry: &Salvaged) -> Item {
+    match entry {
+        Salvaged::Intact(entry) => item(key, entry),
+        Salvaged::Damaged(metadata) => {
+            Item { damaged: Some(true), ..metadata_item(key, *metadata) }
+        }
+    }
+}
+
+pub(super) fn change_json<E>(
+    KeyChange { key, before, after, .. }: &KeyChange<E>,
+    item: fn(&Key, &E) -> Item,
 ) -> api::KeyChange {
     let item = |entry| item(key, entry);
     api::KeyChange {
@@ -27,7 +39,7 @@ pub(super) fn change_json(
 }
 
 /// A record without its keys and changes.
-pub(super) fn header_json(header: &RecordHeader) -> String {
+fn record_json(header: &RecordHeader) -> String {
     let (outcome, reason, duplicate_of) = match header.outcome {
         RecordOutcome::Applied => ("applied", None, None),
         RecordOutcome::Rejected(reason) => ("rejected", Some(reason.as_str().to_owned()), None),
@@ -58,6 +70,11 @@ fn action_json(action: &Action) -> Record {
         Action::Discard(first) => {
             Record { until: first.previous().map(Index::get), ..of_kind("discard") }
         }
+        Action::Retention { first, limit } => Record {
+            until: first.previous().map(Index::get),
+            limit: Some(limit.as_str().to_owned()),
+            ..of_kind("retention")
+        },
         Action::Read => of_kind("read"),
         Action::Cancel => of_kind("cancel"),
         Action::Upgrade(format) => Record { format: Some(format.get()), ..of_kind("upgrade") },
@@ -75,19 +92,52 @@ fn action_json(action: &Action) -> Record {
     }
 }
 
+/// For whom records are encoded.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum View {
+    Log,
+    Watch,
+}
+
+impl View {
+    /// The JSON object to which the keys or the changes are added.
+    fn header_json(self, header: &RecordHeader) -> String {
+        match self {
+            Self::Log => record_json(header),
+            // A watch has only applied changes, so it omits the rest of the header.
+            Self::Watch => to_json(&WatchEvent {
+                index: Some(header.position.index.get()),
+                time_ms: Some(header.wall_unix_ms),
+                author: Some(header.author.as_str().to_owned()),
+                ..WatchEvent::default()
+            }),
+        }
+    }
+
+    /// The client of a watch copies the new values, so it must not miss one.
+    fn check(self, item: &HistoryItem<Salvaged>) -> Result<(), ReadError> {
+        match (self, item.as_change()) {
+            (Self::Watch, Some(KeyChange { key, after: Some(Salvaged::Damaged(_)), .. })) => {
+                Err(ReadError::Damaged(Some(key.clone())))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
 /// One line for each record. Values are loaded as the client reads, so a line may be of any length.
-/// `header` returns the JSON object to which the keys or the changes are added.
 pub(super) fn encode_lines(
     (store, budget): (&Store, &Budget),
     items: Vec<HistoryItem>,
     framing: Framing,
-    header: fn(&RecordHeader) -> String,
+    view: View,
 ) -> Chunks {
     let hold = feed::hold_items(budget, &items);
     let lengths = items.chunk_by(|one, next| one.index() == next.index()).map(<[_]>::len);
-    let mut lines = Lines { lengths: lengths.rev().collect(), left: 0, framing, header };
-    let batches = store.load_batches(budget, into_batches(items));
-    hold(batches.map_ok(move |batch| lines.encode(&batch)).boxed())
+    let mut lines = Lines { lengths: lengths.rev().collect(), left: 0, framing, view };
+    let batches =
+        store.load_batches(budget, into_batches(items.into_iter().map(Salvage).collect()));
+    hold(batches.map(move |batch| lines.encode(&batch?)).boxed())
 }
 
 struct Lines {
@@ -96,21 +146,24 @@ struct Lines {
     /// How many items the current line lacks.
     left: usize,
     framing: Framing,
-    header: fn(&RecordHeader) -> String,
+    view: View,
 }
 
 impl Lines {
-    fn encode(&mut self, items: &[HistoryItem<KeyEntry>]) -> Bytes {
+    fn encode(&mut self, items: &[HistoryItem<Salvaged>]) -> Result<Bytes, StoreError> {
         let mut text = String::new();
         for item in items {
+            self.view.check(item)?;
             self.write_item(&mut text, item);
         }
-        text.into()
+        Ok(text.into())
     }
 
-    fn write_item(&mut self, text: &mut String, item: &HistoryItem<KeyEntry>) {
+    fn write_item(&mut self, text: &mut String, item: &HistoryItem<Salvaged>) {
         let (list, json) = match item {
-            HistoryItem::Change(change) => (",\"changes\":[", to_json(&change_json(change))),
+            HistoryItem::Change(change) => {
+                (",\"changes\":[", to_json(&change_json(change, salvaged_item)))
+            }
             HistoryItem::Unchanged(_, Some(key)) => {
                 (",\"keys\":[", to_json(&key_item(key.as_bytes())))
             }
@@ -125,7 +178,7 @@ impl Lines {
                 // Writing to a String cannot fail.
                 let _ = write!(text, "id: {}\ndata: ", item.index());
             }
-            let header = (self.header)(item.header());
+            let header = self.view.header_json(item.header());
             text.extend([header.strip_suffix('}').unwrap_or_default(), list]);
         }
         text.push_str(&json);

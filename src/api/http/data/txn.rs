@@ -38,7 +38,11 @@ const EXAMPLE: &str =
 
 /// `POST /v1/txn`.
 pub(crate) async fn txn(mut write: WriteRequest) -> Result<Written, ApiError> {
-    write.submit(Command::Txn(parse(&write.body)?)).await
+    let txn = parse(&write.body)?;
+    if txn.is_read_only() {
+        return write.read(txn).await;
+    }
+    write.submit(Command::Txn(txn)).await
 }
 
 /// `POST /v1/kv/{key}?op=add`: adds the number in the body, or 1 if the body is empty.

@@ -9,7 +9,7 @@ use bitacora_types::{Index, Key, KeyEntry, Right};
 
 use super::records::change_json;
 use crate::api::common::error::ApiError;
-use crate::api::common::fields::{key_item, to_json, with_value};
+use crate::api::common::fields::{self, key_item, to_json, with_value};
 use crate::api::common::read;
 use crate::api::http::extract::{Context, WriteRequest};
 use crate::api::http::params::{self, Param, ParamKind};
@@ -90,5 +90,5 @@ fn inverse(change: KeyChange<KeyEntry>) -> api::KeyChange {
     let item =
         with_value(key_item(change.key.as_bytes()), change.before.as_ref().map(KeyEntry::value));
     let inverse = KeyChange { before: change.after, after: change.before, ..change };
-    api::KeyChange { item, ..change_json(&inverse) }
+    api::KeyChange { item, ..change_json(&inverse, fields::item) }
 }

@@ -6,8 +6,8 @@ use axum::http::HeaderValue;
 use axum::response::Response;
 use bitacora_admission::Budget;
 use bitacora_api::WatchEvent;
+use bitacora_state::HistoryItem;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_state::{HistoryItem, RecordHeader};
 use bitacora_types::{Index, whole_ms};
 use bytes::Bytes;
 use http_body::Frame;
@@ -19,7 +19,7 @@ use super::records;
 use crate::api::App;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed};
-use crate::api::common::fields::{item, to_json};
+use crate::api::common::fields::item;
 use crate::api::common::read;
 use crate::api::http::extract::Context;
 use crate::api::http::params::{self, Param, ParamKind};
@@ -150,7 +150,7 @@ impl Feed for WatchFeed {
         changes.iter_mut().filter(|_| !self.with_prev).for_each(|change| change.before = None);
         let items = changes.into_iter().map(HistoryItem::Change).collect();
         let source = (&self.app.store, &self.budget);
-        Ok((records::encode_lines(source, items, self.framing, header_json), Some(next)))
+        Ok((records::encode_lines(source, items, self.framing, records::View::Watch), Some(next)))
     }
 
     fn bookmark(&self, subscriber: &Subscriber, age: Option<Duration>) -> Option<Bytes> {
@@ -165,14 +165,4 @@ impl Feed for WatchFeed {
         let mark = WatchEvent { index, staleness_ms, ..WatchEvent::default() };
         Some(self.framing.event_frame("bookmark", Some(upto), &mark).into())
     }
-}
-
-/// A watch has only applied changes, so it omits the rest of the header.
-fn header_json(header: &RecordHeader) -> String {
-    to_json(&WatchEvent {
-        index: Some(header.position.index.get()),
-        time_ms: Some(header.wall_unix_ms),
-        author: Some(header.author.as_str().to_owned()),
-        ..WatchEvent::default()
-    })
 }

@@ -246,7 +246,7 @@ mod tests {
 
     use bitacora_os::fake::MemDisk;
     use bitacora_state::State;
-    use bitacora_storage::Retention;
+    use bitacora_storage::Goals;
     use bytes::Bytes;
 
     use super::*;
@@ -294,10 +294,10 @@ mod tests {
         it
     }
 
-    /// Without the manifest.
+    /// Without the manifest and its copy.
     fn files(disk: &MemDisk, receiver: &SnapshotReceiver) -> usize {
-        lock(&receiver.receiving).storage.maintain(&Retention::default()).unwrap();
-        disk.file_lengths().len() - 1
+        lock(&receiver.receiving).storage.maintain(&Goals::default()).unwrap();
+        disk.file_lengths().len() - 2
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Looks for single entries in the log.
 
 use bitacora_state::command::{Command, Proposal};
-use bitacora_state::{EntryContent, Owner};
+use bitacora_state::{EntryContent, Owner, PendingCutoff};
 use bitacora_types::{Index, Position, WriteId};
 
 use super::log_storage::read_encoded;
@@ -10,7 +10,37 @@ use crate::raft::node::Raft;
 use crate::raft::types::position;
 use crate::status::Role;
 
+/// A scan of the log reads this many bytes at a time.
+const SCAN_BYTES: u64 = 1 << 20;
+
 impl Raft {
+    /// The cutoff that the committed entries after the applied ones are certain to set, or 0.
+    pub(crate) async fn unapplied_cutoff(&self) -> Index {
+        let view = self.view();
+        let end = self.status().committed.map_or(Index::default(), Index::next);
+        let mut next = view.next_index();
+        let mut pending = PendingCutoff::default();
+        while next < end {
+            let read = read_encoded(self.wal(), &self.inner.context.tasks, next..end, SCAN_BYTES);
+            // An entry that cannot be read is reported elsewhere.
+            let Some(entries) = read.await.ok().filter(|entries| !entries.is_empty()) else {
+                break;
+            };
+            for entry in entries {
+                let entry =
+                    codec::decode_entry(entry).ok().filter(|it| it.log_id.index == next.get());
+                match entry.and_then(|entry| entry.content().ok()) {
+                    Some(EntryContent::Proposal(proposal)) => pending.add(&view, next, &proposal),
+                    Some(EntryContent::Event { .. }) => {}
+                    None => return pending.index(),
+                }
+                next = next.next();
+            }
+            tokio::task::yield_now().await;
+        }
+        pending.index()
+    }
+
     /// Whether this node lacks a committed entry: neither its log nor its state has it. False if
     /// the disk fails: that is reported elsewhere.
     pub(crate) async fn is_entry_missing(&self, upto: Position) -> bool {

@@ -27,12 +27,12 @@ use bitacora_config::LogConfig;
 use bitacora_os::panic::AbortOnPanicGuard;
 use bitacora_os::{LockGuard, lock, process};
 use bitacora_state::command::txn::{Txn, TxnKind};
-use bitacora_state::command::{Command, Cutoff, Outcome};
+use bitacora_state::command::{Command, Outcome};
 use bitacora_state::snapshot::{self, Form};
 use bitacora_state::{EntryContent, ReadError, State, StateHash, StateView};
 use bitacora_storage::Storage;
 use bitacora_telemetry::metrics::{OkOrError, SnapshotOp};
-use bitacora_types::{Index, whole_ms};
+use bitacora_types::Index;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
@@ -241,15 +241,6 @@ impl StateMachine {
         &self.shared.storage
     }
 
-    /// What may be pruned. Neither this node's clock nor the leader's decides alone.
-    pub(crate) fn history_cutoff(&self) -> Cutoff {
-        let (context, newest) =
-            (&self.shared.context, self.with_state(StateView::history_end_unix_ms));
-        let now = context.os.clock.wall_unix_ms().min(newest.unwrap_or_default());
-        let unix_ms = now.saturating_sub(whole_ms(context.log.history_max_age));
-        Cutoff { index: self.with_state(StateView::discarded_index), unix_ms }
-    }
-
     /// Accepts gaps between entries, for openraft's test suite.
     #[cfg(test)]
     pub(super) fn tolerating_gaps(mut self) -> Self {
@@ -330,7 +321,7 @@ impl StateMachine {
     pub(crate) fn is_snapshot_due(&self, space: DiskSpace) -> bool {
         let (context, since) = (&self.shared.context, *self.shared.since_snapshot());
         since.is_due(&context.log, space, context.os.clock.monotonic())
-            || self.shared.storage.is_checkpoint_due(self.history_cutoff())
+            || self.shared.storage.is_checkpoint_due(self.with_state(StateView::cutoff).index)
     }
 
     /// Whether the newest snapshot is ahead of the state.

@@ -11,7 +11,7 @@ use bitacora_os::{disk, lock};
 use bitacora_state::command::Outcome;
 use bitacora_state::{ReadError, StateView};
 use bitacora_tasks::OnError;
-use bitacora_types::{Index, whole_ms};
+use bitacora_types::Index;
 use tokio::time::{Instant, timeout};
 
 use super::{Shared, StateMachine, decode_content};
@@ -21,15 +21,13 @@ use crate::raft::types::{Entry, position};
 /// No entry changes more keys.
 const COST_MAX: u64 = 1 << 20;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// A history table spans at most this part of `history_max_age`, because it is pruned as a whole.
-const TABLES_PER_MAX_AGE: u32 = 30;
 
 /// Why this node does not apply the next entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BlockedApply {
     #[error("entry {0} needs a value that is damaged on this node's disk")]
     Damaged(Index),
-    #[error("entry {0} waits until earlier values can be written to the disk")]
+    #[error("entry {0} waits for the disk space that earlier values and records need")]
     Flush(Index),
     #[error("the leader's snapshot needs {} MiB of free disk space", .needed_bytes.div_ceil(1 << 20))]
     Snapshot { needed_bytes: u64 },
@@ -94,7 +92,7 @@ impl StateMachine {
         let stop = tasks.stop_token();
         tasks.spawn("flush", OnError::StopNode, async move {
             while !stop.is_requested() {
-                match this.flush_if(|state| this.is_flush_due(state)).await {
+                match this.flush_if(|state| this.shared.storage.is_flush_due(state)).await {
                     Err(error) if can_retry(&error) => {
                         stop.sleep(RETRY_DELAY).await;
                     }
@@ -108,15 +106,6 @@ impl StateMachine {
             }
             Ok::<(), io::Error>(())
         });
-    }
-
-    fn is_flush_due(&self, state: &StateView) -> bool {
-        let span_max =
-            (self.shared.context.log.history_max_age / TABLES_PER_MAX_AGE).max(RETRY_DELAY);
-        let due_unix_ms =
-            state.unflushed_unix_ms().map(|oldest| oldest.saturating_add(whole_ms(span_max)));
-        self.shared.storage.is_flush_due(state)
-            || due_unix_ms.is_some_and(|due| due <= self.shared.context.os.clock.wall_unix_ms())
     }
 
     /// Checks the condition after the flush that is running.

@@ -1,20 +1,16 @@
-//! Decides how much history and cache this node keeps, and runs the maintenance of its tables.
+//! Sizes the cache of this node, and runs the maintenance of its tables.
 
 use std::io;
 
 use bitacora_state::StateView;
-use bitacora_storage::{Retention, Storage};
+use bitacora_storage::{Goals, Storage};
 use bitacora_tasks::OnError;
 
 use super::{DiskSpaceMonitor, POLL_INTERVAL};
 use crate::followers::SpaceLevel;
 
-/// By default, the history takes this part of the volume, but at most these bytes. Garbage may
-/// double that, and three nodes may share a laptop.
-const VOLUME_DIVISOR: u64 = 5;
-const HISTORY_DEFAULT_MAX_BYTES: u64 = 4 << 30;
-/// Pruning begins this many tables before writes are refused, because it needs a checkpoint first.
-const PRUNE_MARGIN_TABLES: u64 = 8;
+/// More garbage is collected from this many tables before writes are refused.
+const COLLECT_MARGIN_TABLES: u64 = 8;
 
 impl DiskSpaceMonitor {
     pub(super) fn spawn_maintenance(&self) {
@@ -43,13 +39,12 @@ impl DiskSpaceMonitor {
         storage.set_cache_bytes(
             config.index_and_cache_bytes.saturating_sub(used).max(config.table_bytes),
         );
-        storage.maintain(&Retention {
-            max_bytes: match config.history_max_bytes {
-                0 => (self.space.volume_bytes() / VOLUME_DIVISOR).min(HISTORY_DEFAULT_MAX_BYTES),
-                bytes => bytes,
-            },
-            expired: self.raft.history_cutoff(),
-            low_free_bytes: space.enough.saturating_add(PRUNE_MARGIN_TABLES * config.table_bytes),
+        if !self.raft.divergence().is_suspect() {
+            storage.raise_cutoff(self.raft.with_state(StateView::cutoff).index);
+        }
+        storage.maintain(&Goals {
+            is_discarded: self.raft.with_state(StateView::is_discarded),
+            low_free_bytes: space.enough.saturating_add(COLLECT_MARGIN_TABLES * config.table_bytes),
             full_free_bytes: if space.level == SpaceLevel::Enough { 0 } else { space.enough },
         })
     }
@@ -57,7 +52,7 @@ impl DiskSpaceMonitor {
     fn update_metrics(&self, value_reads: &mut u64) {
         let (usage, metrics) = (self.raft.storage().usage(), &self.raft.context().metrics.state);
         metrics.history_size.set(usage.history_bytes);
-        metrics.history_full.set_bool(usage.is_history_full);
+        metrics.history_full.set_bool(self.raft.with_state(StateView::is_history_full));
         metrics.damaged_tables.set(usage.damaged_tables);
         metrics.cache_size.set(usage.cache_bytes);
         metrics

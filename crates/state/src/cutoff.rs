@@ -1,0 +1,200 @@
+//! The cutoff: the first entry whose record is kept. Only a discard and retention raise it
+//! (`docs/adr/0043-only-an-entry-removes-history.md`).
+
+use std::collections::BTreeSet;
+
+use bitacora_types::{Index, PrincipalName, TokenId, WriteId};
+
+use crate::command::{Command, Cutoff, HistoryLimit, Proposal, Retention};
+use crate::kv::StateView;
+use crate::owner::Owner;
+use crate::record::{Action, token_action};
+use crate::tables::ReadError;
+
+impl StateView {
+    /// Where the history begins on all nodes. Nodes may remove the older records.
+    pub fn cutoff(&self) -> Cutoff {
+        self.newest_retention().map_or(self.discarded, |retention| retention.cutoff)
+    }
+
+    /// Whether its size, and not its age or a discard, has last shortened the history.
+    pub fn is_history_full(&self) -> bool {
+        self.newest_retention().is_some_and(|retention| retention.limit == HistoryLimit::Size)
+    }
+
+    /// Whether an administrator has last shortened the history.
+    pub fn is_discarded(&self) -> bool {
+        self.discarded.index > Index::default() && self.newest_retention().is_none()
+    }
+
+    /// The command that removes the records before `cutoff`, which must be applied. Reads at most
+    /// one table, so it blocks.
+    pub fn retention(&self, cutoff: Cutoff, limit: HistoryLimit) -> Retention {
+        let changes_end = self.find_changes_end(cutoff.index).unwrap_or(cutoff.index);
+        Retention { cutoff, changes_end, limit }
+    }
+
+    /// `None` if a discard has passed it.
+    fn newest_retention(&self) -> Option<Retention> {
+        self.retention.filter(|retention| retention.cutoff.index > self.discarded.index)
+    }
+
+    /// The index after the last change before the entry `index`, or a later one.
+    fn find_changes_end(&self, index: Index) -> Result<Index, ReadError> {
+        if let Some(end) = self.changes_end_before(index) {
+            return Ok(end);
+        }
+        let Some(span) = self.spans().iter().find(|span| span.indexes.contains(&index)) else {
+            return Ok(index);
+        };
+        let mut end = span.earlier_changes_end;
+        for item in self.stored()?.0.items(span.sequences.start) {
+            let item = item?;
+            if item.index() >= index {
+                break;
+            }
+            if item.as_change().is_some() {
+                end = item.index().next();
+            }
+        }
+        Ok(end)
+    }
+
+    /// Applies the entry `at`. Its own record stays.
+    pub(crate) fn apply_retention(&mut self, at: Index, retention: Retention) {
+        let cutoff = Cutoff { index: retention.cutoff.index.min(at), ..retention.cutoff };
+        if cutoff.index <= self.cutoff().index {
+            return;
+        }
+        let changes_end = retention.changes_end.min(cutoff.index).min(self.changes.changes_end);
+        self.retention = Some(Retention { cutoff, changes_end, ..retention });
+    }
+}
+
+/// Finds the cutoff that committed entries are certain to set, without applying them.
+#[derive(Debug, Default)]
+pub struct PendingCutoff {
+    index: Index,
+    /// A later entry with one of these ids may be a duplicate, or cancelled.
+    write_ids: BTreeSet<WriteId>,
+    /// A later entry may find the tokens with these names invalid.
+    changed_tokens: BTreeSet<PrincipalName>,
+}
+
+impl PendingCutoff {
+    /// The cutoff after the entries that were added is at least this index.
+    pub const fn index(&self) -> Index {
+        self.index
+    }
+
+    /// Adds the entry `at`. The caller must add all proposals after `state`, in order.
+    pub fn add(&mut self, state: &StateView, at: Index, proposal: &Proposal) {
+        let Proposal { principal, command, .. } = proposal;
+        let is_first_attempt = match command {
+            Command::Idempotent { id, .. } | Command::Cancel { id } => {
+                self.write_ids.insert(id.clone())
+                    && state.find_write(Owner::from(principal.as_ref()), id).is_none()
+            }
+            _ => true,
+        };
+        let cutoff = match command.without_write_id() {
+            Command::Discard(cutoff) | Command::Retention(Retention { cutoff, .. }) => cutoff,
+            Command::Token(change) => {
+                if let Action::Token(_, name) = token_action(state, change) {
+                    self.changed_tokens.extend(name);
+                }
+                return;
+            }
+            _ => return,
+        };
+        let is_allowed = principal.as_ref().is_none_or(|principal| {
+            (principal.token == TokenId::ADMIN || !self.changed_tokens.contains(&principal.name))
+                && state.denial_reason(principal, command).is_none()
+        });
+        if is_first_attempt && is_allowed {
+            self.index = self.index.max(cutoff.index.min(at));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bitacora_types::{Key, Position, Term, Value};
+
+    use super::*;
+    use crate::State;
+    use crate::command::{Format, Outcome, Principal};
+    use crate::snapshot::{self, Form};
+
+    fn proposal(command: Command) -> Proposal {
+        Proposal { wall_unix_ms: 9, origin: "a".parse().unwrap(), principal: None, command }
+    }
+
+    fn apply(state: &mut State, proposal: Proposal) -> Outcome {
+        let at = Position { term: Term::new(1), index: state.current().next_index() };
+        state.apply(at, Some(proposal)).unwrap()
+    }
+
+    fn cutoff(index: u64) -> Cutoff {
+        Cutoff { index: Index::new(index), unix_ms: 5 }
+    }
+
+    fn with_id(command: Command, id: &str) -> Proposal {
+        proposal(command.with_write_id(Some(id.parse().unwrap())))
+    }
+
+    fn put() -> Command {
+        Command::put_all(vec![(Key::new("k").unwrap(), Value::from(1))])
+    }
+
+    #[test]
+    fn retention_hides_records_but_keeps_watches_and_retries_working() {
+        let mut state = State::new();
+        let cancel = |id: &str| proposal(Command::Cancel { id: id.parse().unwrap() });
+        for proposal in [with_id(put(), "first"), cancel("a"), cancel("b"), proposal(put())] {
+            apply(&mut state, proposal);
+        }
+        let retention = state.current().retention(cutoff(3), HistoryLimit::Size);
+        apply(&mut state, proposal(Command::Retention(retention)));
+        let view = state.view();
+        assert_eq!((view.records_start().get(), view.history_start().get()), (3, 1));
+        assert_eq!((view.format(), view.is_history_full()), (Format::RETENTION, true));
+        assert!(view.has_only_retention(Index::new(4)..view.next_index()));
+        assert!(matches!(apply(&mut state, with_id(put(), "first")), Outcome::Duplicate { .. }));
+
+        let chunks = snapshot::encode(&view, &[], Form::Checkpoint);
+        let bytes = chunks.map(Result::unwrap).collect::<Vec<_>>().concat();
+        assert_eq!(bytes.len() as u64, snapshot::encoded_len(&view, &[], Form::Checkpoint));
+        let (decoded, _) = snapshot::decode(bytes.as_slice(), snapshot::in_turn).unwrap();
+        assert_eq!(
+            (decoded.current().cutoff(), decoded.current().hash()),
+            (cutoff(3), view.hash())
+        );
+    }
+
+    #[test]
+    fn a_pending_cutoff_is_never_after_the_one_that_applying_sets() {
+        let discard = |index| Command::Discard(cutoff(index));
+        let unknown = Principal { token: TokenId::new(7), name: "ana".parse().unwrap() };
+        let mut state = State::new();
+        apply(&mut state, with_id(put(), "applied"));
+        let before = state.view();
+        let mut pending = PendingCutoff::default();
+        for (proposal, expected) in [
+            (with_id(discard(1), "applied"), 0),
+            (proposal(Command::Cancel { id: "cancelled".parse().unwrap() }), 0),
+            (with_id(discard(2), "cancelled"), 0),
+            (Proposal { principal: Some(unknown), ..proposal(discard(3)) }, 0),
+            (with_id(discard(4), "new"), 4),
+            (with_id(discard(5), "new"), 4),
+            (proposal(discard(99)), 7),
+        ] {
+            pending.add(&before, state.current().next_index(), &proposal);
+            apply(&mut state, proposal);
+            assert_eq!(
+                [pending.index(), state.current().cutoff().index],
+                [Index::new(expected); 2]
+            );
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Searches in the history by time (`docs/adr/0043-only-an-entry-removes-history.md`).
+//!
+//! Times are milliseconds since 1970, by the clocks of the leaders. They may fall, so these searches
+//! scan instead of bisecting: the records in memory, and the tables that have times both within and
+//! outside of the range that is searched. Run them on a thread that may block.
+
+use std::ops::{Range, RangeInclusive};
+
+use bitacora_types::Index;
+use itertools::Itertools;
+
+use crate::kv::StateView;
+use crate::record::{Action, HistoryItem};
+use crate::record_scan::{Part, RecordScan};
+use crate::tables::ReadError;
+
+/// Clocks that differ by at most this many milliseconds are not wrong.
+pub const CLOCK_SKEW_MAX_MS: u64 = 5000;
+
+impl StateView {
+    /// The first entry after the time `unix_ms`, or else the next one. `now_unix_ms` is this node's
+    /// clock.
+    ///
+    /// # Errors
+    /// [`ReadError::Compacted`] if a record that was removed may be later than this time, and
+    /// [`ReadError::AmbiguousTime`] if a wrong clock has left more than one answer.
+    pub fn index_after(&self, unix_ms: u64, now_unix_ms: u64) -> Result<Index, ReadError> {
+        let newest = self.history_end_unix_ms().unwrap_or_default();
+        // A later time is from a clock that has been corrected since.
+        let horizon = now_unix_ms.max(newest).max(unix_ms).saturating_add(CLOCK_SKEW_MAX_MS);
+        if self.history_start_unix_ms().is_none_or(|start| unix_ms < start && start <= horizon) {
+            self.check_records_retained(Index::default())?;
+        }
+        let all = self.records_start()..self.next_index();
+        let later = self.first_within(all.clone(), &(unix_ms.saturating_add(1)..=horizon))?;
+        let earlier_end = self.end_of_last_within(all, &(0..=unix_ms))?;
+        let is_certain = later == earlier_end
+            || (later < earlier_end && self.is_skew(later..earlier_end, unix_ms)?);
+        if is_certain {
+            return Ok(later);
+        }
+        Err(ReadError::AmbiguousTime {
+            first: later.min(earlier_end),
+            last: later.max(earlier_end).previous().unwrap_or_default(),
+        })
+    }
+
+    /// The first entry that is not before this time. See [`Self::index_after`].
+    pub fn index_from(&self, unix_ms: u64, now_unix_ms: u64) -> Result<Index, ReadError> {
+        if self.history_start_unix_ms() == Some(unix_ms) {
+            return Ok(self.records_start());
+        }
+        self.index_after(unix_ms.saturating_sub(1), now_unix_ms)
+    }
+
+    /// An index at which the keys were as at this time. See [`Self::index_after`].
+    pub fn index_at(&self, unix_ms: u64, now_unix_ms: u64) -> Result<Index, ReadError> {
+        Ok(self.index_after(unix_ms, now_unix_ms)?.previous().unwrap_or_default())
+    }
+
+    /// The index after the oldest records that are all before the time `unix_ms`. A record that is
+    /// later than `now_unix_ms` counts among them if the next right one does. `None` if there are
+    /// none, or only those of retention itself.
+    ///
+    /// # Errors
+    /// [`ReadError::Damaged`] if the table that has this time is damaged.
+    pub fn expired_end(&self, unix_ms: u64, now_unix_ms: u64) -> Result<Option<Index>, ReadError> {
+        let Some(last_expired) = unix_ms.checked_sub(1) else { return Ok(None) };
+        let start = self.records_start();
+        let horizon = now_unix_ms.max(unix_ms).saturating_add(CLOCK_SKEW_MAX_MS);
+        let kept = self.first_within(start..self.next_index(), &(unix_ms..=horizon))?;
+        let end = self.end_of_last_within(start..kept, &(0..=last_expired))?;
+        Ok((!self.has_only_retention(start..end)).then_some(end))
+    }
+
+    /// Whether all these records are known to be those of retention. True if there are none.
+    pub fn has_only_retention(&self, indexes: Range<Index>) -> bool {
+        let scan = RecordScan { indexes, is_reverse: false, keys: None, limit: 1 };
+        let mut has_other = false;
+        // Accepts one item, which ends the page.
+        let is_first_other = |item: &HistoryItem| {
+            !matches!(item.header().action, Action::Retention { .. })
+                && !std::mem::replace(&mut has_other, true)
+        };
+        self.records(&scan, is_first_other)
+            .is_ok_and(|page| page.items.is_empty() && page.rest.is_empty())
+    }
+
+    /// The wall clock in the newest record.
+    pub fn history_end_unix_ms(&self) -> Option<u64> {
+        let recent = self.changes.get(self.changes.end().checked_sub(1)?);
+        let recent = recent.map(|item| item.header().wall_unix_ms);
+        recent.or_else(|| Some(self.spans().last()?.last_unix_ms))
+    }
+
+    /// Whether all these records are close to this time.
+    fn is_skew(&self, indexes: Range<Index>, unix_ms: u64) -> Result<bool, ReadError> {
+        let earlier = unix_ms.checked_sub(CLOCK_SKEW_MAX_MS + 1).map(|last| 0..=last);
+        let later = unix_ms.checked_add(CLOCK_SKEW_MAX_MS + 1).map(|first| first..=u64::MAX);
+        for times in earlier.into_iter().chain(later) {
+            if self.first_within(indexes.clone(), &times)? < indexes.end {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// The first of these records that has one of these times, or else the end of `indexes`.
+    fn first_within(
+        &self,
+        indexes: Range<Index>,
+        times: &RangeInclusive<u64>,
+    ) -> Result<Index, ReadError> {
+        let found = self.parts(indexes.clone()).map(|part| self.bounds_within(part, times));
+        let first = found.flatten_ok().next().transpose()?;
+        Ok(first.map_or(indexes.end, |bounds| bounds.start))
+    }
+
+    /// The index after the last of these records that has one of these times, or else the start of
+    /// `indexes`.
+    fn end_of_last_within(
+        &self,
+        indexes: Range<Index>,
+        times: &RangeInclusive<u64>,
+    ) -> Result<Index, ReadError> {
+        let found = self.parts(indexes.clone()).rev().map(|part| self.bounds_within(part, times));
+        let last = found.flatten_ok().next().transpose()?;
+        Ok(last.map_or(indexes.start, |bounds| bounds.end))
+    }
+
+    /// From the first to the last record of a part that has one of these times.
+    fn bounds_within(
+        &self,
+        (indexes, span): Part<'_>,
+        times: &RangeInclusive<u64>,
+    ) -> Result<Option<Range<Index>>, ReadError> {
+        let matching = |item: &HistoryItem| {
+            (indexes.contains(&item.index()) && times.contains(&item.header().wall_unix_ms))
+                .then(|| item.index())
+        };
+        let found = match span {
+            None => self.changes.of_entries(indexes.clone()).filter_map(matching).minmax(),
+            Some(span) if span.times.end() < times.start() || times.end() < span.times.start() => {
+                return Ok(None);
+            }
+            Some(span)
+                if times.contains(span.times.start()) && times.contains(span.times.end()) =>
+            {
+                return Ok(Some(indexes));
+            }
+            Some(span) => (self.stored()?.0.items(span.sequences.start))
+                .process_results(|items| items.filter_map(|item| matching(&item)).minmax())?,
+        };
+        Ok(found.into_option().map(|(first, last)| first..last.next()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bitacora_types::{Position, Term};
+
+    use super::*;
+    use crate::{EntryContent, State};
+
+    const NOW_S: u64 = 1000;
+
+    /// One record for each time, in seconds.
+    fn history(times_s: &[u64]) -> StateView {
+        let mut state = State::new();
+        for (index, time_s) in (0..).zip(times_s) {
+            let at = Position { term: Term::new(1), index: Index::new(index) };
+            let action = Action::Leader(None);
+            state.apply(at, EntryContent::Event { wall_unix_ms: time_s * 1000, action }).unwrap();
+        }
+        state.view()
+    }
+
+    /// The index, or else the first and the last uncertain record.
+    fn after(times_s: &[u64], time_s: u64) -> Result<u64, (u64, u64)> {
+        match history(times_s).index_after(time_s * 1000, NOW_S * 1000) {
+            Err(ReadError::AmbiguousTime { first, last }) => Err((first.get(), last.get())),
+            found => Ok(found.unwrap().get()),
+        }
+    }
+
+    #[test]
+    fn a_search_is_right_or_names_the_uncertain_records() {
+        assert_eq!(
+            [50, 100, 150, 300].map(|time| after(&[100, 200, 300], time)),
+            [0, 1, 1, 3].map(Ok)
+        );
+        let behind = [100, 500, 20, 30, 600];
+        assert_eq!(after(&behind, 400), Err((1, 3)));
+        assert_eq!(after(&behind, 550), Ok(4));
+        let ahead = [100, 99_999, 300, 400];
+        assert_eq!(after(&ahead, 200), Err((1, 1)));
+        assert_eq!(after(&ahead, 350), Ok(3), "a record in the future does not spoil later times");
+        assert_eq!(after(&[100, 200, 300, 150, 200, 250], 199), Err((1, 3)), "set back for good");
+        assert_eq!(after(&[100, 900, 20], 400), Err((1, 2)), "the leader is behind now");
+    }
+
+    #[test]
+    fn ordinary_skew_is_no_error() {
+        assert_eq!(after(&[100, 202, 199, 200, 203, 300], 200), Ok(1));
+        assert_eq!(after(&[100, 2000], 500), Ok(1), "this node's clock may be the wrong one");
+    }
+
+    #[test]
+    fn records_expire_only_after_all_older_ones() {
+        let end =
+            |times_s| history(times_s).expired_end(500_000, NOW_S * 1000).unwrap().map(Index::get);
+        assert_eq!(end(&[100, 200, 600]), Some(2));
+        assert_eq!(end(&[600, 20, 700]), None, "a clock was behind");
+        assert_eq!(end(&[100, 99_999, 200, 600]), Some(3), "a clock was ahead");
+        assert_eq!(end(&[100, 99_999, 600]), Some(1));
+    }
+}
