@@ -45,6 +45,7 @@ use tokio::sync::watch;
 
 use self::environment::{Environment, Listener};
 pub use self::error::NodeError;
+use self::quarantine::Tables;
 use crate::api::server::bootstrap_routes::BootstrapState;
 use crate::api::server::listener::Server;
 use crate::api::server::threads::Threads;
@@ -136,7 +137,10 @@ async fn run_once(node: Node, mut stop: ShutdownSignal<'_>) -> Result<ExitReason
     let exit = tokio::select! {
         () = stop => Ok(ExitReason::ShutdownRequested),
         reason = raft.wait_for_failure() => Err(NodeError::Consensus(reason)),
-        reason = running.consensus.cluster.wait_for_removal() => node.handle_removal(reason),
+        reason = running.consensus.cluster.wait_for_removal() => {
+            let tables = if raft.divergence().is_suspect() { Tables::Suspect } else { Tables::Reused };
+            node.handle_removal(reason, tables)
+        }
         failure = tasks.wait_for_failure() => Err(NodeError::Task(failure)),
         () = node.admission.process_memory().wait_until_exhausted(is_follower) => {
             let exit = restart_for_memory("refusing requests has not freed enough memory");
@@ -254,7 +258,11 @@ impl Node {
         }
     }
 
-    fn handle_removal(&self, reason: RemovalReason) -> Result<ExitReason, NodeError> {
+    fn handle_removal(
+        &self,
+        reason: RemovalReason,
+        tables: Tables,
+    ) -> Result<ExitReason, NodeError> {
         let dir = self.config.node.data_dir.display().to_string();
         match reason {
             RemovalReason::Removed { cluster } => Err(NodeError::Removed { cluster, dir }),
@@ -262,7 +270,7 @@ impl Node {
                 Err(NodeError::DuplicateIdentity { at, dir })
             }
             RemovalReason::Rejoin(plan) => {
-                self.schedule_quarantine(&plan).map(|()| ExitReason::Restart)
+                self.schedule_quarantine(&plan, tables).map(|()| ExitReason::Restart)
             }
             RemovalReason::ElectedWithLostEntries => Ok(ExitReason::Restart),
         }
@@ -321,8 +329,7 @@ impl Node {
             Some(known) => known,
             None => self.acquire_identity(&bootstrapper).await?,
         };
-        quarantine::remove_marker(disk, &self.config.node.data_dir)
-            .map_err(BootstrapError::from)?;
+        quarantine::finish(&self.os, &self.config.node.data_dir).map_err(BootstrapError::from)?;
         let (consensus, driver) = match self.recover(&identity, &bootstrapper, transport).await {
             Err(error) if error.has_lost_data() => {
                 return self.rejoin_after_data_loss(&bootstrapper, &identity, error).await;
@@ -439,12 +446,12 @@ impl Node {
         self.metrics.wal.lost_entries.set(1);
         match bootstrapper.wait_for_rejoin(identity, &corruption.to_string()).await {
             None => Err(corruption),
-            Some(reason) => self.handle_removal(reason).map(|_| None),
+            Some(reason) => self.handle_removal(reason, Tables::Reused).map(|_| None),
         }
     }
 
     /// Records that this node's data must be quarantined. The next start does that.
-    fn schedule_quarantine(&self, plan: &RejoinPlan) -> Result<(), NodeError> {
+    fn schedule_quarantine(&self, plan: &RejoinPlan, tables: Tables) -> Result<(), NodeError> {
         let (disk, dir) = (&*self.os.disk, &self.config.node.data_dir);
         let Some(identity) = self.load_identity()? else { return Ok(()) };
         let times = quarantine::dir_names(disk, dir).len();
@@ -452,12 +459,12 @@ impl Node {
             let dir = dir.join(quarantine::DIRECTORY).display().to_string();
             return Err(NodeError::RepeatedDataLoss { times, dir });
         }
-        quarantine::schedule(disk, dir, &identity, plan).map_err(BootstrapError::from)?;
+        quarantine::schedule(disk, dir, &identity, plan, tables).map_err(BootstrapError::from)?;
         tracing::warn!(
             event = "quarantine",
             folder = %dir.join(quarantine::DIRECTORY).display(),
             "this node has lost or corrupted data that the cluster still has; its files are \
-             quarantined, and the node rejoins with an empty disk"
+             quarantined, and the node rejoins"
         );
         Ok(())
     }

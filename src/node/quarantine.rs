@@ -1,12 +1,12 @@
 //! Quarantines the data of a node that has lost acknowledged entries, or whose state has diverged.
 //!
-//! The node then restarts without data. The old data is never deleted. A marker file records how
-//! the node rejoins its cluster.
+//! The node then restarts without data. A marker file records how it rejoins its cluster. Unless its
+//! state was suspect, it then takes its tables back. The rest of the old data is never deleted.
 //!
 //! ```text
 //! data directory
 //!   return                    how the node rejoins; exists until the node has a new identity
-//!   quarantine/raft-id-3/      the old data; `bitacora check` can read it
+//!   quarantine/raft-id-3/      the old data
 //!   quarantine/raft-id-3.txt   explains this directory to the operator
 //! ```
 //!
@@ -20,8 +20,9 @@ use std::path::{Path, PathBuf};
 use bitacora_config::{Bootstrap, JoinAs, NodeConfig};
 use bitacora_consensus::identity::{self, Identity, IdentityError};
 use bitacora_consensus::members::addresses::{RejoinPlan, configured_peer_urls};
+use bitacora_os::Os;
 use bitacora_os::disk::{self, Disk};
-use bitacora_storage::STATE_DIR;
+use bitacora_storage::{STATE_DIR, Storage};
 use bitacora_types::{ClusterId, NodeUrl};
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +49,19 @@ struct RejoinMarker {
     /// Members that can admit the node.
     urls: Vec<String>,
     learner: bool,
+    #[serde(default)]
+    tables: Tables,
+}
+
+/// What becomes of the tables of the old data.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Tables {
+    /// They stay in quarantine, because the state that has written them may be wrong.
+    #[default]
+    Suspect,
+    /// Only the log or the checkpoint is lost.
+    Reused,
 }
 
 /// Records that the data of `identity` must be quarantined; [`run_if_scheduled`] does it.
@@ -56,6 +70,7 @@ pub(super) fn schedule(
     data_dir: &Path,
     identity: &Identity,
     plan: &RejoinPlan,
+    tables: Tables,
 ) -> Result<(), IdentityError> {
     let quarantine_dir = data_dir.join(DIRECTORY);
     disk.create_dir_all(&quarantine_dir)?;
@@ -63,10 +78,17 @@ pub(super) fn schedule(
     let text = format!(
         "The directory {folder} has the old data of node {}, which was raft id {} of cluster {}.\n\
          The data was quarantined because of this: {}.\n\
-         The node has rejoined its cluster with an empty disk. It does not use this directory.\n\
-         Check the disk and the memory. bitacora check can read the directory. When you do not \
-         need the data any more, delete the directory and this file.\n",
-        identity.name, identity.node, identity.cluster, plan.reason
+         The node has rejoined its cluster {}. It does not use this directory.\n\
+         Check the disk and the memory. When you do not need the data any more, delete the \
+         directory and this file.\n",
+        identity.name,
+        identity.node,
+        identity.cluster,
+        plan.reason,
+        match tables {
+            Tables::Suspect => "with an empty disk",
+            Tables::Reused => "with only its tables, which it has moved out again",
+        }
     );
     disk::replace_file(disk, &quarantine_dir, &format!("{folder}{NOTE_SUFFIX}"), text.as_bytes())?;
     let file = RejoinMarker {
@@ -76,6 +98,7 @@ pub(super) fn schedule(
         folder,
         urls: plan.urls.iter().map(ToString::to_string).collect(),
         learner: plan.join_as == JoinAs::Learner,
+        tables,
     };
     let line = serde_json::to_string(&file).map_err(io::Error::other)?;
     identity::save_checksummed_line(disk, data_dir, MARKER_FILE, &line)
@@ -117,16 +140,7 @@ pub(super) fn run_if_scheduled(
     config: &mut NodeConfig,
 ) -> Result<Option<ClusterId>, IdentityError> {
     let dir = &config.data_dir;
-    let Some(line) = identity::load_checksummed_line(disk, dir, MARKER_FILE)? else {
-        return Ok(None);
-    };
-    let corrupt = |error: &dyn std::fmt::Display| {
-        IdentityError::Corrupt(format!("the file {MARKER_FILE} cannot be read: {error}"))
-    };
-    let file: RejoinMarker = serde_json::from_str(&line).map_err(|error| corrupt(&error))?;
-    if file.version != VERSION {
-        return Err(corrupt(&format!("version {} is not supported", file.version)));
-    }
+    let Some(file) = load_marker(disk, dir)? else { return Ok(None) };
     let known = identity::load(disk, dir)?;
     if known.is_some_and(|known| known.node.get() != file.raft_id) {
         return remove_marker(disk, dir).map(|()| None);
@@ -161,8 +175,35 @@ pub(super) fn run_if_scheduled(
     Ok(Some(file.cluster_id.parse().map_err(|error| corrupt(&error))?))
 }
 
-/// Removes the file `return`. Called when the node has its new identity.
-pub(super) fn remove_marker(disk: &dyn Disk, dir: &Path) -> Result<(), IdentityError> {
+fn corrupt(error: &dyn std::fmt::Display) -> IdentityError {
+    IdentityError::Corrupt(format!("the file {MARKER_FILE} cannot be read: {error}"))
+}
+
+fn load_marker(disk: &dyn Disk, dir: &Path) -> Result<Option<RejoinMarker>, IdentityError> {
+    let Some(line) = identity::load_checksummed_line(disk, dir, MARKER_FILE)? else {
+        return Ok(None);
+    };
+    let file: RejoinMarker = serde_json::from_str(&line).map_err(|error| corrupt(&error))?;
+    if file.version != VERSION {
+        return Err(corrupt(&format!("version {} is not supported", file.version)));
+    }
+    Ok(Some(file))
+}
+
+/// Takes the tables back if they are reused, and removes the file `return`. Called when the node has
+/// its identity. After a crash in between, it gets all tables from the leader instead.
+pub(super) fn finish(os: &Os, dir: &Path) -> Result<(), IdentityError> {
+    let Some(file) = load_marker(&*os.disk, dir)? else { return Ok(()) };
+    if file.tables == Tables::Reused {
+        match Storage::move_tables(os, &dir.join(DIRECTORY).join(&file.folder), dir) {
+            Err(error) if disk::is_full(&error) => {}
+            moved => moved?,
+        }
+    }
+    remove_marker(&*os.disk, dir)
+}
+
+fn remove_marker(disk: &dyn Disk, dir: &Path) -> Result<(), IdentityError> {
     match disk.remove(&dir.join(MARKER_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error.into()),
@@ -247,7 +288,7 @@ mod tests {
     #[test]
     fn a_crash_at_any_moment_loses_nothing_and_the_next_start_resumes() {
         let quarantine = |disk: &MemDisk| {
-            schedule(disk, Path::new(DIR), &identity(3), &plan())?;
+            schedule(disk, Path::new(DIR), &identity(3), &plan(), Tables::Suspect)?;
             run_if_scheduled(disk, &mut config())
         };
         let whole = disk();
@@ -285,7 +326,7 @@ mod tests {
     #[test]
     fn a_rejoined_node_keeps_its_new_data_and_the_same_id_gets_another_directory() {
         let disk = disk();
-        schedule(&disk, Path::new(DIR), &identity(3), &plan()).unwrap();
+        schedule(&disk, Path::new(DIR), &identity(3), &plan(), Tables::Suspect).unwrap();
         run_if_scheduled(&disk, &mut config()).unwrap();
         // The node joined again, and crashed before it removed the file.
         identity::save(&disk, Path::new(DIR), &identity(1 << 40)).unwrap();
@@ -296,7 +337,7 @@ mod tests {
         assert_eq!(disk.file_content(&Path::new(DIR).join("log/1.wal")).unwrap(), b"new");
         // An operator puts back an older copy of the disk.
         identity::save(&disk, Path::new(DIR), &identity(3)).unwrap();
-        schedule(&disk, Path::new(DIR), &identity(3), &plan()).unwrap();
+        schedule(&disk, Path::new(DIR), &identity(3), &plan(), Tables::Suspect).unwrap();
         run_if_scheduled(&disk, &mut config()).unwrap();
         assert_eq!(kept(&disk, "raft-id-3"), ALL);
         assert_eq!(kept(&disk, "raft-id-3-2"), ["identity", "log/1.wal"]);

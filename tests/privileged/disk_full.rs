@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use rand::distr::{Alphanumeric, SampleString};
 use support::cluster::{Cluster, Node, SLOW_ELECTIONS};
 use support::disk::{self, EXIT_DISK_FAILED, LoopDisk, MIB, RESERVE_BYTES, Strace};
 use support::http::{self, Connection, delete, get, post, put};
@@ -21,7 +22,7 @@ use tempfile::TempDir;
 const LONG_TIMEOUT: Duration = Duration::from_mins(1);
 const CLIENTS: usize = 6;
 
-/// Three nodes, each with its own disk. The fields are dropped in this order.
+/// Nodes, each with its own disk. The fields are dropped in this order.
 struct Fixture {
     cluster: Cluster,
     disks: Vec<LoopDisk>,
@@ -30,11 +31,15 @@ struct Fixture {
 
 impl Fixture {
     fn start(flags: &[&str]) -> Self {
+        Self::with_nodes(3, flags)
+    }
+
+    fn with_nodes(count: usize, flags: &[&str]) -> Self {
         let dir = disk::image_dir();
         let common = disk::flags();
         let flags: Vec<&str> =
             common.iter().map(String::as_str).chain(flags.iter().copied()).collect();
-        let mut cluster = Cluster::unstarted(3, &flags);
+        let mut cluster = Cluster::unstarted(count, &flags);
         let mut disks = Vec::new();
         for node in &mut cluster.nodes {
             let disk = LoopDisk::create(dir.path(), &node.name);
@@ -187,6 +192,19 @@ fn write(port: u16, key: &str, bytes: usize, counts: &Counts) -> WriteOutcome {
     }
 }
 
+/// Sends a request until it succeeds. Returns the index of its entry.
+fn insist(node: &Node, request: &http::Request) -> u64 {
+    eventually("a write", LONG_TIMEOUT, || {
+        let response = node.try_send(request).ok().filter(|response| response.status == 200)?;
+        response.field("index").as_u64()
+    })
+}
+
+fn delete_and_discard(node: &Node, request: &http::Request) {
+    let deleted = insist(node, request);
+    insist(node, &delete(format!("/v1/log?until={deleted}")));
+}
+
 fn is_low_on_space(node: &Node) -> bool {
     node.try_heartbeat().is_some_and(|beat| beat["disk"]["low_space"] == true)
 }
@@ -337,7 +355,7 @@ fn a_node_low_on_space_trims_its_log_before_it_refuses_writes() {
 }
 
 #[test]
-fn deletes_lead_out_of_disks_that_values_have_filled() {
+fn a_delete_and_a_discard_lead_out_of_disks_that_values_have_filled() {
     let fixture = Fixture::start(&[]);
     let (node, mut value) = (&fixture.cluster.nodes[0], vec![0; 256 << 10]);
     rand::fill(&mut value[..]);
@@ -347,12 +365,95 @@ fn deletes_lead_out_of_disks_that_values_have_filled() {
         assert!(keys.any(|key| write(key) == 507));
         // No table becomes garbage as a whole.
         let most = post("/v1/txn", r#"{"then":[{"op":"delete","start":"0","end":"3"}]}"#);
-        eventually("a delete", LONG_TIMEOUT, || (node.send(&most).status == 200).then_some(()));
+        delete_and_discard(node, &most);
         for key in keys.by_ref().take(40) {
             eventually("writes resume", LONG_TIMEOUT, || (write(key) == 200).then_some(()));
         }
     }
     assert!(node.send(&get("/v1/kv/3/3")).expect_status(200).body == value);
+}
+
+#[test]
+fn disks_that_another_program_fills_lose_no_record() {
+    let fixture = Fixture::start(&["--snapshot-entries=20"]);
+    let cluster = &fixture.cluster;
+    for price in 0..100 {
+        insist(&cluster.nodes[0], &put("/v1/kv/price", format!("{price:>999}")));
+    }
+    cluster.wait_all_caught_up();
+    let before = cluster.nodes[0].read_log(0);
+    for left in [RESERVE_BYTES / 4, 0] {
+        fixture.disks.iter().for_each(|disk| disk.fill(left));
+        (0..3).for_each(|node| fixture.wait_for_event(node, "disk_full"));
+        consistently("all nodes keep their records", Duration::from_secs(3), || {
+            cluster.running().all(|node| node.read_retained_log().starts_with(&before))
+        });
+    }
+    fixture.disks.iter().for_each(LoopDisk::remove_ballast);
+    insist(
+        &cluster.nodes[0],
+        &post(
+            format!(
+                "/v1/log/{}/undo",
+                before.iter().rfind(|it| it["kind"] == "write").unwrap()["index"]
+            ),
+            "",
+        ),
+    );
+}
+
+/// The record of the delete does not fit, so the nodes cannot apply the discard before they act on it.
+#[test]
+fn a_discard_leads_out_when_applying_waits_for_space_also_after_a_restart() {
+    for count in [1, 3] {
+        let mut fixture = Fixture::with_nodes(count, &["--memory-max-bytes=256MiB"]);
+        let node = &fixture.cluster.nodes[0];
+        // Random keys take as much space in the history as in memory.
+        for _ in 0..24 {
+            let key = |_| (Alphanumeric.sample_string(&mut rand::rng(), 3900), "");
+            insist(
+                node,
+                &post("/write", (0..256).map(key).collect::<serde_json::Value>().to_string()),
+            );
+        }
+        fixture.cluster.wait_all_caught_up();
+        for (node, disk) in fixture.cluster.nodes.iter().zip(&fixture.disks) {
+            disk.fill(node.metric("bitacora_disk_reserve_bytes", "") as u64 * 3 / 4);
+        }
+        let deleted = insist(node, &post("/v1/txn", r#"{"then":[{"op":"delete","prefix":""}]}"#));
+        fixture.cluster.nodes.iter_mut().for_each(Node::kill);
+        fixture.cluster.nodes.iter_mut().for_each(Node::start);
+        (0..count).for_each(|node| fixture.wait_for_event(node, "apply_blocked"));
+
+        let node = &fixture.cluster.nodes[0];
+        insist(node, &delete(format!("/v1/log?until={deleted}")));
+        insist(node, &put("/v1/kv/again?acks=all", "1"));
+    }
+}
+
+#[test]
+fn a_node_with_a_corrupt_checkpoint_rejoins_without_a_second_copy_of_its_tables() {
+    let mut fixture = Fixture::start(&["--snapshot-log-bytes=4MiB", "--log-keep-bytes=0"]);
+    let cluster = &mut fixture.cluster;
+    let mut value = vec![0; 1 << 20];
+    rand::fill(&mut value[..]);
+    for key in 0..64 {
+        insist(&cluster.nodes[0], &put(format!("/v1/kv/k{key}?acks=all"), value.clone()));
+    }
+    let damaged = cluster.followers()[0];
+    let node = &mut cluster.nodes[damaged];
+    node.stop();
+    for file in std::fs::read_dir(node.data_dir.join("state")).unwrap() {
+        let path = file.unwrap().path();
+        if path.extension().is_some_and(|extension| extension == "checkpoint") {
+            std::fs::write(path, "garbage").unwrap();
+        }
+    }
+    node.start();
+    eventually("it has all values again", LONG_TIMEOUT, || {
+        (node.try_send(&get("/v1/kv/k0")).ok()?.body == value).then_some(())
+    });
+    assert!(node.log_text().contains(r#""event":"quarantine""#));
 }
 
 #[test]
@@ -399,6 +500,8 @@ fn a_blocked_follower_purges_its_log_to_make_room_for_a_checkpoint() {
     write(&cluster, &put("/v1/kv/big", value.clone()));
     let copy = post("/v1/txn", r#"{"then":[{"op":"update","key":"big","lease":"0"}]}"#);
     (0..100).for_each(|_| write(&cluster, &copy));
+    // The small disk has no room for the history of these copies.
+    delete_and_discard(&cluster.nodes[0], &delete("/v1/kv/none"));
     cluster.nodes[2].start();
     eventually("it catches up", LONG_TIMEOUT, || {
         (cluster.nodes[2].try_send(&get("/v1/kv/big")).ok()?.body == value).then_some(())
@@ -428,7 +531,7 @@ fn a_burst_of_large_writes_leaves_room_for_deletes() {
             scope.spawn(|| node.try_send(&post("/v1/txn", copy)));
         }
     });
-    write(post("/v1/txn", r#"{"then":[{"op":"delete","prefix":"k"}]}"#));
+    delete_and_discard(node, &post("/v1/txn", r#"{"then":[{"op":"delete","prefix":"k"}]}"#));
     (0..20).for_each(|key| write(put(format!("/v1/kv/k{key}"), value.clone())));
 }
 
