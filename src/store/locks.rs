@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use bitacora_state::ChangePage;
 use bitacora_state::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnOp,
 };
@@ -237,7 +238,7 @@ impl Store {
             subscriber.wait_until_ready().await;
             let Some((id, from)) = subscriber.take_ready() else { continue };
             sleep(subscriber.read_interval(id)).await;
-            let Ok((changes, next)) = self.changes(from, &keys) else {
+            let Ok(ChangePage { changes, large: None, next }) = self.changes(from, &keys) else {
                 return sleep(COMPACTED_RETRY_DELAY).await;
             };
             for change in changes {

@@ -92,9 +92,9 @@ struct Inner {
     leases: Arc<Mutex<LeaseDeadlines>>,
     subscriptions: Mutex<Registry>,
     writers: Mutex<Writers>,
-    /// Held by a read whose memory is not known before: the changes of one delete may be as large as
-    /// the index.
-    uncharged_read: Mutex<()>,
+    /// Held by a large preload, whose memory is not known before: it may delete the whole index from a
+    /// copy of the state.
+    large_preload: Mutex<()>,
 }
 
 /// Which node serves a request that needs the leader.
@@ -135,7 +135,7 @@ impl Store {
             tasks,
             backup_error: Mutex::default(),
             credentials: Mutex::default(),
-            uncharged_read: Mutex::default(),
+            large_preload: Mutex::default(),
             refuses_writes: AtomicBool::new(false),
             backlog_max_bytes: limits.backlog_max_bytes,
             state_max_bytes: limits.state_max_bytes,

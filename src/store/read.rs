@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use bitacora_admission::{Budget, Permit};
 use bitacora_consensus::error::BarrierError;
-use bitacora_os::lock;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_state::command::{Cutoff, Outcome};
 use bitacora_state::{
-    HistoryItem, KeyChange, Load, Owner, RangeItem, ReadError, RecordPage, RecordScan, StateView,
-    borrowed,
+    ChangePage, HistoryItem, KeyChange, Load, Owner, RangeItem, ReadError, RecordPage, RecordScan,
+    StateView, borrowed,
 };
 use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, WriteId};
+use futures_util::{Stream, stream};
 use tokio::sync::watch;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
@@ -23,6 +23,8 @@ use super::{Member, Route, STREAM_READ_TIMEOUT, Store};
 /// A page ends after this many bytes of values, even below its limit. As JSON they may be six times
 /// as large.
 const PAGE_MAX_BYTES: usize = 1 << 20;
+/// About the most memory that the items of a page take. It is charged while one is read from disk.
+const PAGE_MEMORY_BYTES: usize = 4 << 20;
 /// The records of more entries are scanned on another thread.
 const INLINE_ENTRIES_MAX: u64 = 256;
 
@@ -333,14 +335,10 @@ impl Store {
         self.inner.consensus.raft.with_state(StateView::next_index)
     }
 
-    /// The changes of a range of keys from the entry `from` on, and the index to continue at. An
-    /// empty list does not mean that there are no more.
-    pub fn changes(
-        &self,
-        from: Index,
-        keys: &KeyRange,
-    ) -> Result<(Vec<KeyChange>, Index), ReadError> {
-        self.view().changes(from, keys, CHANGES_SCAN_MAX, PAGE_MAX_BYTES)
+    /// The changes of a range of keys from the entry `from` on. An empty page does not mean that there
+    /// are no more.
+    pub fn changes(&self, from: Index, keys: &KeyRange) -> Result<ChangePage, ReadError> {
+        self.view().change_page(from, keys, CHANGES_SCAN_MAX, PAGE_MAX_BYTES)
     }
 
     /// Like [`Self::changes`] for a stream, which may be so far behind that they are on disk.
@@ -350,22 +348,52 @@ impl Store {
         budget: &Budget,
         from: Index,
         keys: &KeyRange,
-    ) -> Result<(Vec<KeyChange>, Index, Option<Permit>), StoreError> {
+    ) -> Result<(ChangePage, Option<Permit>), StoreError> {
         match self.changes(from, keys) {
             Err(ReadError::NotCached) => {}
-            found => return Ok(found.map(|(changes, next)| (changes, next, None))?),
+            found => return Ok((found?, None)),
         }
         let (keys, charged) = (keys.clone(), budget.clone());
         let read = move |store: &Self| {
-            let _reading = lock(&store.inner.uncharged_read);
             if !charged.has_memory() {
-                return Ok((Vec::new(), from, None));
+                return Ok((ChangePage { next: from, ..ChangePage::default() }, None));
             }
-            let (changes, next) = store.changes(from, &keys)?;
-            let permit = charged.overdraw(changes.iter().map(KeyChange::memory_len).sum());
-            Ok((changes, next, Some(permit)))
+            let _reading = charged.overdraw(PAGE_MEMORY_BYTES);
+            let page = store.changes(from, &keys)?;
+            let permit = charged.overdraw(page.changes.iter().map(KeyChange::memory_len).sum());
+            Ok((page, Some(permit)))
         };
         Box::pin(self.run_blocking(budget, Instant::now() + STREAM_READ_TIMEOUT, read)).await?
+    }
+
+    /// The items of a large record that `is_wanted` accepts. Reads each piece when the stream is
+    /// polled for it, so a slow client keeps no view. The caller charges one piece.
+    pub fn record_pieces<F>(
+        &self,
+        budget: &Budget,
+        index: Index,
+        is_wanted: F,
+    ) -> impl Stream<Item = Result<Vec<HistoryItem>, StoreError>> + use<F>
+    where
+        F: Fn(&HistoryItem) -> bool + Clone + Send + 'static,
+    {
+        let store = self.clone();
+        let budget = budget.clone();
+        // `None` after the last piece.
+        stream::try_unfold(Some(None), move |from| {
+            let store = store.clone();
+            let budget = budget.clone();
+            let is_wanted = is_wanted.clone();
+            async move {
+                let Some(from) = from else { return Ok(None) };
+                // Pieces from memory would not let other requests run.
+                tokio::task::yield_now().await;
+                let read = move |store: &Self| store.view().record_piece(index, from, &is_wanted);
+                let deadline = Instant::now() + STREAM_READ_TIMEOUT;
+                let piece = store.run_cached_first(&budget, deadline, read).await?;
+                Ok(Some((piece.items, piece.next.map(Some))))
+            }
+        })
     }
 
     /// The newest changes of a key, or the newest ones before the entry `before`.
@@ -419,9 +447,9 @@ impl Store {
         }
         let charged = budget.clone();
         let read = move |store: &Self| {
-            let _reading = lock(&store.inner.uncharged_read);
             // Other pages may have taken the memory while this one has waited for its turn.
             charged.admit()?;
+            let _reading = charged.overdraw(PAGE_MEMORY_BYTES);
             let page = store.view().records(&scan, is_wanted)?;
             let permit = charged.overdraw(page.items.iter().map(HistoryItem::memory_len).sum());
             Ok::<_, StoreError>((page, permit))

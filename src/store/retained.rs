@@ -1,6 +1,7 @@
 //! Measures the memory that a view keeps: the index entries that writes have replaced since.
 
 use bitacora_state::command::txn::KeyRange;
+use bitacora_state::{HistoryItem, KeyChange, ReadError};
 use bitacora_types::Index;
 
 use super::Store;
@@ -32,18 +33,36 @@ impl RetainedValues {
     pub fn bytes(&mut self) -> u64 {
         let end = self.store.next_index();
         while self.next < end && self.bytes < self.max_bytes {
-            let Ok((changes, next)) = self.store.changes(self.next, &KeyRange::all()) else {
+            if self.count_page().is_err() {
                 self.bytes = self.max_bytes;
-                break;
-            };
-            for change in changes {
-                let old = change.before.filter(|old| old.metadata().modify_index <= self.at);
-                let Some(old) = old else { continue };
-                let bytes = change.key.as_bytes().len() + old.memory_len();
-                self.bytes += (KEY_OVERHEAD_BYTES + bytes) as u64;
             }
-            self.next = next;
         }
         self.bytes.min(self.max_bytes)
+    }
+
+    fn count_page(&mut self) -> Result<(), ReadError> {
+        let page = self.store.changes(self.next, &KeyRange::all())?;
+        page.changes.iter().for_each(|change| self.count(change));
+        self.next = page.next;
+        let Some(large) = page.large else { return Ok(()) };
+        let mut from = None;
+        loop {
+            let piece = self.store.view().record_piece(large, from, |_| true)?;
+            piece
+                .items
+                .iter()
+                .filter_map(HistoryItem::as_change)
+                .for_each(|change| self.count(change));
+            from = piece.next;
+            if from.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    fn count(&mut self, change: &KeyChange) {
+        let old = change.before.as_ref().filter(|old| old.metadata().modify_index <= self.at);
+        let Some(old) = old else { return };
+        self.bytes += (KEY_OVERHEAD_BYTES + change.key.as_bytes().len() + old.memory_len()) as u64;
     }
 }

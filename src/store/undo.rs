@@ -7,7 +7,7 @@ use bitacora_admission::{Budget, Permit};
 use bitacora_os::clock::rfc3339;
 use bitacora_state::command::txn::{Condition, Field, Operand, Relation, Txn, TxnKind, TxnOp};
 use bitacora_state::command::{Command, Denied};
-use bitacora_state::{Action, HistoryItem, KeyChange, RecordHeader, RecordScan, StateView};
+use bitacora_state::{Action, Detail, HistoryItem, KeyChange, RecordHeader, RecordScan, StateView};
 use bitacora_types::{Index, IndexEntry, Key, LeaseId, Right};
 use tokio::time::Instant;
 
@@ -176,6 +176,7 @@ impl Store {
                 is_reverse: false,
                 keys: None,
                 limit: 1,
+                detail: Detail::Whole,
             };
             let page = view.records(&scan, |item| {
                 summary.add(item, right(item));

@@ -227,7 +227,7 @@ impl Store {
         let command = command.clone();
         let preload = move |store: &Self| {
             let is_large = store.with_state(|state| state.is_large_preload(&command));
-            let _reading = is_large.then(|| lock(&store.inner.uncharged_read));
+            let _reading = is_large.then(|| lock(&store.inner.large_preload));
             store.view().preload(&command)
         };
         Ok(Box::pin(self.run_blocking(&options.budget, options.deadline, preload)).await??)

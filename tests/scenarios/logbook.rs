@@ -7,7 +7,7 @@ use crate::fixtures::logbook::{assert_refused, records, undo, write};
 use crate::support;
 use crate::support::secret::create_token;
 use support::cluster::{Cluster, Node, SHORT_HISTORY};
-use support::http::{delete, get, post, put};
+use support::http::{JsonStream, StreamItem, delete, get, post, put};
 use support::{WAIT_TIMEOUT, eventually, secret};
 
 fn indexes(node: &Node, query: &str) -> Vec<u64> {
@@ -186,4 +186,72 @@ fn the_journal_has_the_writes_that_were_discarded_at_once() {
         std::fs::read_to_string(&path).ok().filter(|text| text.contains("last"))
     });
     assert_eq!(text.lines().filter(|line| line.contains("\"data\"")).count(), 41, "{text}");
+}
+
+#[test]
+fn a_large_record_has_a_summary_and_each_reader_gets_all_its_changes() {
+    const KEYS: usize = 600;
+    let mut cluster = Cluster::start(1, &["--snapshot-entries=1"]);
+    let key = |number: usize| format!("{:x<3900}", format!("jobs/{number:04}"));
+    for numbers in [0..KEYS / 3, KEYS / 3..2 * KEYS / 3, 2 * KEYS / 3..KEYS] {
+        let pairs: Json = numbers.map(|number| (key(number), "é".repeat(200))).collect();
+        write(&cluster.nodes[0], &post("/write", pairs.to_string()));
+    }
+    let delete_all = post("/v1/txn", r#"{"then":[{"op":"delete","prefix":"jobs/"}]}"#);
+    let index = write(&cluster.nodes[0], &delete_all);
+    let all_keys: Vec<_> = (0..KEYS).map(key).collect();
+    let keys_of = |line: &Json| -> Vec<String> {
+        let changes = line["changes"].as_array().unwrap();
+        changes.iter().map(|change| change["key"].as_str().unwrap().to_owned()).collect()
+    };
+    let check = |node: &Node| {
+        let summary =
+            records(node, &get(format!("/v1/log?summary=true&reverse=true&from={index}&limit=1")));
+        let previous = &summary[0]["changes"][0]["prev"];
+        assert_eq!(keys_of(&summary[0]), all_keys[..5]);
+        assert_eq!(
+            json!([summary[0]["omitted"], previous["value"], previous["value_bytes"]]),
+            json!([KEYS - 5, "é".repeat(128), 400])
+        );
+        node.shell(&format!("bitacora log --since {index} | grep 'and {} more'", KEYS - 3), 0);
+        for query in ["", "&reverse=true"] {
+            let page = records(node, &get(format!("/v1/log?from={index}&limit=1{query}")));
+            assert!(keys_of(&page[0]) == all_keys);
+        }
+        let watch = get(format!("/v1/watch?from={index}"));
+        let mut watch = JsonStream::from_request(node.port, watch, false).unwrap();
+        let mut lines = std::iter::from_fn(|| Some(next_line(&mut watch)));
+        assert!(keys_of(&lines.find(|line| line["changes"].is_array()).unwrap()) == all_keys);
+        for is_fragmented in [false, true] {
+            let create = json!({"key": "AA==", "range_end": "AA==", "start_revision": index, "prev_kv": true, "fragment": is_fragmented});
+            let create = post("/v3/watch", json!({"create_request": create}).to_string());
+            let mut watch = JsonStream::from_request(node.port, create, false).unwrap();
+            next_line(&mut watch);
+            let mut counts = Vec::new();
+            loop {
+                let response = next_line(&mut watch)["result"].take();
+                counts.push(response["events"].as_array().unwrap().len());
+                if response["fragment"] != true {
+                    break;
+                }
+            }
+            assert_eq!((counts.iter().sum::<usize>(), counts.len() > 1), (KEYS, is_fragmented));
+        }
+    };
+    check(&cluster.nodes[0]);
+    // Afterwards the record is only in a table.
+    eventually("a checkpoint has it", WAIT_TIMEOUT, || {
+        (cluster.nodes[0].metric("bitacora_raft_snapshot_index", "") >= index as f64).then_some(())
+    });
+    cluster.nodes[0].stop();
+    cluster.nodes[0].start();
+    cluster.wait_until_ready();
+    check(&cluster.nodes[0]);
+}
+
+fn next_line(stream: &mut JsonStream) -> Json {
+    match stream.next(WAIT_TIMEOUT).unwrap() {
+        StreamItem::Entry(line) => line,
+        StreamItem::End => panic!("the stream has ended"),
+    }
 }

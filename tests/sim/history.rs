@@ -1,7 +1,7 @@
 //! Checks that only committed entries remove history: each record after the cutoff is readable, and is
 //! the same on all nodes that have caught up.
 
-use bitacora_state::{HistoryItem, KeyChange, Load, ReadError, RecordScan, StateView};
+use bitacora_state::{Detail, HistoryItem, KeyChange, Load, ReadError, RecordScan, StateView};
 use bitacora_types::{Index, KeyEntry};
 
 use crate::run::Simulation;
@@ -12,7 +12,13 @@ pub type Logbook = (Vec<HistoryItem>, Vec<KeyChange<KeyEntry>>);
 /// Reads the records from the cutoff on.
 pub fn read_logbook(view: &StateView) -> Result<Logbook, ReadError> {
     let indexes = view.cutoff().index..view.next_index();
-    let mut scan = RecordScan { indexes, is_reverse: false, keys: None, limit: usize::MAX };
+    let mut scan = RecordScan {
+        indexes,
+        is_reverse: false,
+        keys: None,
+        limit: usize::MAX,
+        detail: Detail::Whole,
+    };
     let mut items = Vec::new();
     while !scan.indexes.is_empty() {
         let page = view.records(&scan, |_| true)?;

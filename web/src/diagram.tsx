@@ -57,7 +57,7 @@ function useKeys(index?: number) {
     const poll = async (signal: AbortSignal) => {
         if (index !== undefined) {
             // Fails until this node has applied the entry.
-            const path = `/v1/log?since=${index}&until=${index}`;
+            const path = `/v1/log?summary=true&since=${index}&until=${index}`;
             const record = await fetchJson<LogRecord>({ path }, withTimeout(signal));
             const keys = record.changes ?? record.keys ?? [];
             const text = keys[0] && preview(decodeKey(keys[0]), KEY_MAX_CHARS);

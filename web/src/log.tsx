@@ -27,7 +27,7 @@ interface Row extends LogRecord {
 
 function toRow(record: LogRecord, keysMax: number): Row {
     const { keys = [], changes = [] } = record;
-    const more = Math.max(keys.length + changes.length - keysMax, 0);
+    const more = Math.max(keys.length + changes.length - keysMax, 0) + (record.omitted ?? 0);
     return { ...record, keys: keys.slice(0, keysMax), changes: changes.slice(0, keysMax), more };
 }
 
@@ -37,7 +37,7 @@ async function readRows(query: string, from: number | undefined, signal: AbortSi
     let [older, applied]: (number | undefined)[] = [from, undefined];
     for (let page = 0; page < PAGES_MAX && rows.length < ROWS_SHOWN; page++) {
         const bounds = `limit=${ROWS_SHOWN - rows.length}${older === undefined ? '' : `&from=${older}`}`;
-        const path = `/v1/log?reverse=true&${bounds}&${query}`;
+        const path = `/v1/log?summary=true&reverse=true&${bounds}&${query}`;
         const response = await send({ path }, withTimeout(signal));
         const lines = (await response.text()).split('\n').filter(Boolean);
         rows.push(...lines.map((line) => toRow(JSON.parse(line), KEYS_SHOWN)));

@@ -109,6 +109,8 @@ export interface History {
 
 /** A line of the log. */
 export interface LogRecord {
+    /** In a summary: how many more keys or changes it has. */
+    omitted?: number;
     index: number;
     term: number;
     time_ms: number;

@@ -45,6 +45,8 @@ pub struct Record {
     pub action: Option<String>,
     /// Of a `token`.
     pub name: Option<String>,
+    /// In a summary: how many more `keys` or `changes` it has.
+    pub omitted: Option<u64>,
     /// If it has no changes: the keys that it would have written.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<Item>,

@@ -390,7 +390,9 @@ pub const DAMAGED: &str = "<damaged on this node>";
 pub fn format_value(item: &Item, max: usize) -> String {
     match (&item.value, &item.value_base64) {
         (Some(text), _) => escape_and_truncate(text, max),
-        (None, Some(base64)) => output::describe_binary(decoded_length(base64)),
+        (None, Some(base64)) => {
+            output::describe_binary(item.value_bytes.unwrap_or_else(|| decoded_length(base64)))
+        }
         (None, None) if item.damaged == Some(true) => DAMAGED.to_owned(),
         (None, None) => "-".to_owned(),
     }

@@ -142,12 +142,14 @@ pub async fn print_log(args: LogArgs) -> Result<Exit, CliError> {
 
 impl LogArgs {
     fn request(&self, since: Option<&String>) -> Request {
+        let is_summary = !self.diff && self.client.output == OutputFormat::Table;
         Request::new(Method::GET, "/v1/log")
             .query("key", self.key.as_ref().map(Key::to_string_lossy))
             .query("prefix", self.prefix.as_ref())
             .query("author", self.author.as_ref())
             .query("since", since)
             .query("until", self.until.as_ref())
+            .query("summary", is_summary.then_some(true))
     }
 
     async fn follow(

@@ -12,6 +12,7 @@ use crate::command::Cutoff;
 use crate::command::txn::KeyRange;
 use crate::kv::StateView;
 use crate::record::HistoryItem;
+use crate::record_scan::LARGE_RECORD_BYTES;
 use crate::stored_history::StoredHistory;
 use crate::tables::{HistorySpan, ReadError, Tables};
 
@@ -24,6 +25,31 @@ pub type RangeItem<'a> = (Cow<'a, Key>, Cow<'a, IndexEntry>);
 /// An item of the index.
 pub fn borrowed<'a>((key, entry): (&'a Key, &'a IndexEntry)) -> RangeItem<'a> {
     (Cow::Borrowed(key), Cow::Borrowed(entry))
+}
+
+/// The changes of some entries.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ChangePage {
+    pub changes: Vec<KeyChange>,
+    /// The only entry of the page, if it has too many changes for `changes`. Read them with
+    /// [`StateView::record_piece`].
+    pub large: Option<Index>,
+    /// The index to continue at.
+    pub next: Index,
+}
+
+#[derive(Clone, Copy)]
+struct PageLimits {
+    limit: usize,
+    max_bytes: usize,
+    /// The memory of the changes of one entry.
+    record_max_bytes: usize,
+}
+
+impl ChangePage {
+    const fn new(changes: Vec<KeyChange>, next: Index) -> Self {
+        Self { changes, large: None, next }
+    }
 }
 
 /// See [`StateView::pinned_bytes`].
@@ -128,9 +154,38 @@ impl StateView {
         limit: usize,
         max_bytes: usize,
     ) -> Result<(Vec<KeyChange>, Index), ReadError> {
+        let page = self.scan_changes(
+            from,
+            keys,
+            PageLimits { limit, max_bytes, record_max_bytes: usize::MAX },
+        )?;
+        Ok((page.changes, page.next))
+    }
+
+    /// Like [`Self::changes`], but its memory is bounded also if an entry is large.
+    pub fn change_page(
+        &self,
+        from: Index,
+        keys: &KeyRange,
+        limit: usize,
+        max_bytes: usize,
+    ) -> Result<ChangePage, ReadError> {
+        self.scan_changes(
+            from,
+            keys,
+            PageLimits { limit, max_bytes, record_max_bytes: LARGE_RECORD_BYTES },
+        )
+    }
+
+    fn scan_changes(
+        &self,
+        from: Index,
+        keys: &KeyRange,
+        PageLimits { limit, max_bytes, record_max_bytes }: PageLimits,
+    ) -> Result<ChangePage, ReadError> {
         self.check_retained(from)?;
         if from >= self.changes.changes_end {
-            return Ok((Vec::new(), self.next_index().max(from)));
+            return Ok(ChangePage::new(Vec::new(), self.next_index().max(from)));
         }
         let from = from.max(self.records_start());
         let (candidates, end) = if from < self.changes.complete_from() {
@@ -142,19 +197,33 @@ impl StateView {
             let recent = self.candidates(self.changes.sequence(from), keys, limit);
             (Either::Right(recent.map(|it| Ok(Cow::Borrowed(it)))), self.next_index().max(from))
         };
-        let (mut found, mut last, mut bytes) = (Vec::new(), from, 0_usize);
+        let mut found = Vec::<KeyChange>::new();
+        let mut last = from;
+        let mut bytes = 0_usize;
+        let mut record_bytes = 0;
         for (item, scanned) in candidates.zip(0..) {
             let item = item?;
-            if (scanned >= limit || bytes >= max_bytes) && item.index() != last {
-                return Ok((found, item.index()));
+            if item.index() != last {
+                if scanned >= limit || bytes >= max_bytes {
+                    return Ok(ChangePage::new(found, item.index()));
+                }
+                last = item.index();
+                record_bytes = 0;
             }
-            last = item.index();
-            if item.as_change().is_some_and(|change| keys.contains(&change.key)) {
-                bytes = bytes.saturating_add(item.content_bytes());
-                found.extend(item.into_owned().into_change());
+            if !item.as_change().is_some_and(|change| keys.contains(&change.key)) {
+                continue;
             }
+            bytes = bytes.saturating_add(item.content_bytes());
+            record_bytes += item.memory_len();
+            if record_bytes > record_max_bytes {
+                found.truncate(found.partition_point(|change| change.index < last));
+                let alone =
+                    ChangePage { changes: Vec::new(), large: Some(last), next: last.next() };
+                return Ok(if found.is_empty() { alone } else { ChangePage::new(found, last) });
+            }
+            found.extend(item.into_owned().into_change());
         }
-        Ok((found, end))
+        Ok(ChangePage::new(found, end))
     }
 
     /// The changes from `from` on: only those of these keys if the index finds them in at most

@@ -44,7 +44,7 @@ pub use self::changes::{KeyChange, Sequence};
 pub use self::cost::BYTES_PER_COST_UNIT;
 pub use self::cutoff::PendingCutoff;
 pub use self::dedup::{DEDUP_WRITES_MAX, WriteRecord};
-pub use self::history::{PinMark, RangeItem, borrowed};
+pub use self::history::{ChangePage, PinMark, RangeItem, borrowed};
 pub use self::integrity::Corruption;
 pub use self::kv::{StateHash, StateView};
 pub use self::leases::Lease;
@@ -52,7 +52,7 @@ pub use self::owner::Owner;
 pub use self::record::{
     Action, Author, EntryContent, HistoryItem, RecordHeader, RecordOutcome, Rejection, TokenAction,
 };
-pub use self::record_scan::{RecordPage, RecordScan};
+pub use self::record_scan::{Detail, RecordPage, RecordPiece, RecordScan};
 pub use self::tables::{Frontier, HistorySpan, KeyIndex, ReadError, Records, Tables};
 pub use self::times::CLOCK_SKEW_MAX_MS;
 pub use self::tokens::{DeclarationStatus, TOKENS_MAX, Token};

@@ -1,12 +1,14 @@
 //! Reads pages of records, in both directions. There is no global index: a page scans a bounded
-//! amount, so it may be empty although more records follow.
+//! amount, so it may be empty although more records follow. A large record is read in pieces.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bitacora_types::Index;
 use itertools::{Either, Itertools};
 
+use crate::changes::Sequence;
 use crate::command::txn::KeyRange;
 use crate::kv::StateView;
 use crate::record::HistoryItem;
@@ -20,6 +22,23 @@ const TABLE_COST: usize = 512;
 /// A page ends after this many bytes of keys and values, and this many for each item.
 const PAGE_MAX_BYTES: usize = 256 << 10;
 const ITEM_BYTES: usize = 64;
+/// A record is large if the selected items take more memory, without large values.
+pub(crate) const LARGE_RECORD_BYTES: usize = if cfg!(test) { 1000 } else { 1 << 20 };
+/// A piece of a record ends after scanning items with this much memory.
+const PIECE_BYTES: usize = LARGE_RECORD_BYTES / 4;
+/// A summary has this many items of each record.
+const SUMMARY_ITEMS: usize = 5;
+
+/// How much of each record a page has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Detail {
+    /// All items. The caller must limit them.
+    Whole,
+    /// All items, unless the record is large: see [`RecordPage::large`].
+    Bounded,
+    /// The first few items.
+    Summary,
+}
 
 /// Which records to read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,15 +50,29 @@ pub struct RecordScan {
     pub keys: Option<KeyRange>,
     /// The maximum number of records, at least 1.
     pub limit: usize,
+    pub detail: Detail,
 }
 
-/// Whole records, without the items that were filtered out.
+/// Records, without the items that were filtered out.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecordPage {
     /// In the order of the scan. Those of one record are in the order of their entry.
     pub items: Vec<HistoryItem>,
+    /// For [`Detail::Summary`]: how many more items a record has.
+    pub omitted: BTreeMap<Index, u64>,
+    /// For [`Detail::Bounded`]: the last record of the page, if it is too large for `items`. Read it
+    /// with [`StateView::record_piece`].
+    pub large: Option<Index>,
     /// The applied entries that were not scanned. If it is empty, it is where the scan has ended.
     pub rest: Range<Index>,
+}
+
+/// Consecutive items of one record, without those that were filtered out. It may be empty.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RecordPiece {
+    pub items: Vec<HistoryItem>,
+    /// Where the next piece begins; `None` after the last one.
+    pub next: Option<Sequence>,
 }
 
 /// Entries that are all in one table, or else all in memory.
@@ -48,9 +81,14 @@ pub(crate) type Part<'a> = (Range<Index>, Option<&'a HistorySpan>);
 #[derive(Default)]
 struct Progress {
     items: Vec<HistoryItem>,
+    omitted: BTreeMap<Index, u64>,
+    large: Option<Index>,
     records: usize,
     bytes: usize,
     cost: usize,
+    /// The position of the last record in `items`, and the memory of its items.
+    record_start: usize,
+    record_bytes: usize,
 }
 
 impl Progress {
@@ -58,11 +96,30 @@ impl Progress {
         self.records >= scan.limit || self.bytes >= PAGE_MAX_BYTES || self.cost >= COST_MAX
     }
 
-    fn push(&mut self, item: HistoryItem) {
-        self.records +=
-            usize::from(self.items.last().map(HistoryItem::index) != Some(item.index()));
+    fn push(&mut self, scan: &RecordScan, item: Cow<'_, HistoryItem>) {
+        let index = item.index();
+        if self.items.last().map(HistoryItem::index) != Some(index) {
+            self.records += 1;
+            self.record_start = self.items.len();
+            self.record_bytes = 0;
+        }
         self.bytes += ITEM_BYTES + item.content_bytes();
-        self.items.push(item);
+        self.record_bytes += item.memory_len();
+        match scan.detail {
+            Detail::Bounded if self.record_bytes > LARGE_RECORD_BYTES => {
+                self.items.truncate(self.record_start);
+                self.large = Some(index);
+            }
+            Detail::Summary if self.items.len() - self.record_start == SUMMARY_ITEMS => {
+                *self.omitted.entry(index).or_default() += 1;
+                // A reverse scan meets the first items last.
+                if scan.is_reverse {
+                    self.items.remove(self.record_start);
+                    self.items.push(item.into_owned());
+                }
+            }
+            _ => self.items.push(item.into_owned()),
+        }
     }
 }
 
@@ -87,23 +144,66 @@ impl StateView {
                 break;
             }
         }
+        if let Some(large) = progress.large {
+            next = if scan.is_reverse { large.previous() } else { Some(large.next()) };
+        }
         let mut items = progress.items;
         let rest = if scan.is_reverse {
             items.chunk_by_mut(|one, next| one.index() == next.index()).for_each(<[_]>::reverse);
-            start..next.map_or(start, Index::next)
+            start..next.map_or(start, Index::next).max(start)
         } else {
             next.unwrap_or(end)..end
         };
-        Ok(RecordPage { items, rest })
+        Ok(RecordPage { items, omitted: progress.omitted, large: progress.large, rest })
+    }
+
+    /// A piece of the applied record `index`, with the items that `is_wanted` accepts. `from` is the
+    /// [`RecordPiece::next`] of the previous piece, from any view.
+    ///
+    /// # Errors
+    /// [`ReadError::Compacted`] if the record was removed meanwhile.
+    pub fn record_piece(
+        &self,
+        index: Index,
+        from: Option<Sequence>,
+        is_wanted: impl Fn(&HistoryItem) -> bool,
+    ) -> Result<RecordPiece, ReadError> {
+        self.check_records_retained(index)?;
+        let from = match from {
+            Some(from) => from,
+            None if index >= self.changes.complete_from() => self.changes.sequence(index),
+            None => self.stored()?.seek(index)?.0,
+        };
+        let items = match self.changes.get(from) {
+            Some(_) => Either::Left(self.changes.since(from).map(Cow::Borrowed).map(Ok)),
+            None => Either::Right(self.stored()?.0.items(from).map_ok(Cow::Owned)),
+        };
+        let mut piece = RecordPiece::default();
+        let mut scanned_bytes = 0;
+        for (item, sequence) in items.zip(from..) {
+            let item = item?;
+            if item.index() != index {
+                break;
+            }
+            if scanned_bytes >= PIECE_BYTES {
+                piece.next = Some(sequence);
+                break;
+            }
+            scanned_bytes += item.memory_len();
+            if is_wanted(&item) {
+                piece.items.push(item.into_owned());
+            }
+        }
+        Ok(piece)
     }
 
     /// The wall clock in the record `index`, in milliseconds since 1970. `None` if it is not applied.
     pub fn record_unix_ms(&self, index: Index) -> Result<Option<u64>, ReadError> {
-        let scan =
-            RecordScan { indexes: index..index.next(), is_reverse: false, keys: None, limit: 1 };
-        let mut unix_ms = None;
-        self.records(&scan, |item| unix_ms.replace(item.header().wall_unix_ms).is_none())?;
-        Ok(unix_ms)
+        if index >= self.next_index() {
+            return Ok(None);
+        }
+        let piece = self.record_piece(index, None, |_| true)?;
+        Ok(piece.items.first().map(|item| item.header().wall_unix_ms))
     }
 
     pub(crate) fn parts(&self, indexes: Range<Index>) -> impl DoubleEndedIterator<Item = Part<'_>> {
@@ -141,7 +241,10 @@ impl StateView {
             }
             progress.cost += item_cost;
             if scan.keys.as_ref().is_none_or(|keys| item.is_within(keys)) && is_wanted(&item) {
-                progress.push(item.into_owned());
+                progress.push(scan, item);
+            }
+            if let Some(large) = progress.large {
+                return Ok(Some(large));
             }
         }
         progress.cost += table_cost;
@@ -154,4 +257,66 @@ pub(crate) fn directed<I: DoubleEndedIterator>(
     is_reverse: bool,
 ) -> impl Iterator<Item = I::Item> {
     if is_reverse { Either::Left(items.rev()) } else { Either::Right(items) }
+}
+
+#[cfg(test)]
+mod tests {
+    use bitacora_types::{Key, Position, Term, Value};
+
+    use super::*;
+    use crate::State;
+    use crate::command::{Command, Proposal};
+
+    /// A small record, a large one and a small one.
+    fn view() -> StateView {
+        let mut state = State::new();
+        for (index, keys) in (0..).zip([1, 30, 1]) {
+            let pair = |number| (Key::new(format!("{number:02}")).unwrap(), Value::from(1));
+            let command = Command::put_all((0..keys).map(pair).collect());
+            let origin = "a".parse().unwrap();
+            let proposal = Proposal { wall_unix_ms: 1, origin, principal: None, command };
+            let at = Position { term: Term::new(1), index: Index::new(index) };
+            state.apply(at, Some(proposal)).unwrap();
+        }
+        state.view()
+    }
+
+    fn page(view: &StateView, indexes: Range<u64>, is_reverse: bool, detail: Detail) -> RecordPage {
+        let indexes = Index::new(indexes.start)..Index::new(indexes.end);
+        view.records(&RecordScan { indexes, is_reverse, keys: None, limit: 9, detail }, |_| true)
+            .unwrap()
+    }
+
+    #[test]
+    fn a_large_record_ends_its_page_and_its_pieces_have_all_items() {
+        let view = view();
+        let large = Index::new(1);
+        for (is_reverse, rest) in [(false, 2..3), (true, 0..1)] {
+            let page = page(&view, 0..3, is_reverse, Detail::Bounded);
+            assert_eq!((page.items.len(), page.large), (1, Some(large)));
+            assert_eq!(page.rest, Index::new(rest.start)..Index::new(rest.end));
+            assert!(self::page(&view, 1..2, is_reverse, Detail::Bounded).rest.is_empty());
+        }
+        let changes =
+            |from| view.change_page(Index::new(from), &KeyRange::all(), 99, 9999).unwrap();
+        assert_eq!((changes(0).changes.len(), changes(0).large, changes(0).next), (1, None, large));
+        assert_eq!((changes(1).large, changes(1).next), (Some(large), large.next()));
+
+        let read = |from| view.record_piece(large, from, |_| true).unwrap();
+        let pieces = std::iter::successors(Some(read(None)), |last| Some(read(Some(last.next?))));
+        let pieces: Vec<_> = pieces.map(|piece| piece.items).collect();
+        assert!(pieces.len() > 3);
+        assert_eq!(pieces.concat(), page(&view, 1..2, false, Detail::Whole).items);
+    }
+
+    #[test]
+    fn a_summary_has_the_first_items_in_both_directions() {
+        let view = view();
+        let whole = page(&view, 1..2, false, Detail::Whole).items;
+        for is_reverse in [false, true] {
+            let summary = page(&view, 1..2, is_reverse, Detail::Summary);
+            assert_eq!(summary.items, whole[..SUMMARY_ITEMS]);
+            assert_eq!(summary.omitted, [(Index::new(1), 25)].into());
+        }
+    }
 }

@@ -1304,7 +1304,7 @@ proptest! {
             let (changes, next) = now.changes(index, &KeyRange::prefix(vec![]), 1, 1).unwrap();
             let changes: Vec<_> = changes.iter().filter(|change| change.index == index).collect();
             prop_assert!(next > index);
-            let scan = RecordScan { indexes: index..index.next(), is_reverse: place % 2 == 0, keys: None, limit: 1 };
+            let scan = RecordScan { indexes: index..index.next(), is_reverse: place % 2 == 0, keys: None, limit: 1, detail: Detail::Whole };
             let record = now.records(&scan, |_| true).unwrap().items;
             prop_assert!(record.iter().filter_map(HistoryItem::as_change).eq(changes.iter().copied()));
             prop_assert!(!record.is_empty());

@@ -11,7 +11,7 @@ use itertools::Itertools;
 
 use crate::kv::StateView;
 use crate::record::{Action, HistoryItem};
-use crate::record_scan::{Part, RecordScan};
+use crate::record_scan::{Detail, Part, RecordScan};
 use crate::tables::ReadError;
 
 /// Clocks that differ by at most this many milliseconds are not wrong.
@@ -75,7 +75,8 @@ impl StateView {
 
     /// Whether all these records are known to be those of retention. True if there are none.
     pub fn has_only_retention(&self, indexes: Range<Index>) -> bool {
-        let scan = RecordScan { indexes, is_reverse: false, keys: None, limit: 1 };
+        let scan =
+            RecordScan { indexes, is_reverse: false, keys: None, limit: 1, detail: Detail::Whole };
         let mut has_other = false;
         // Accepts one item, which ends the page.
         let is_first_other = |item: &HistoryItem| {

@@ -11,7 +11,7 @@ use bitacora_os::{Os, disk};
 use bitacora_state::command::txn::{Condition, KeyRange, Operand, Relation, Txn, TxnOp};
 use bitacora_state::command::{Command, Expiry, Outcome, Precondition, Proposal};
 use bitacora_state::{
-    HistoryItem, KeyChange, Load, ReadError, RecordScan, State, StateView, borrowed,
+    Detail, HistoryItem, KeyChange, Load, ReadError, RecordScan, State, StateView, borrowed,
 };
 use bitacora_types::{Index, Key, KeyEntry, Position, Term, Value};
 use bytes::Bytes;
@@ -299,7 +299,13 @@ impl Node {
             [None, Some((&one).into())].into_iter().cartesian_product([false, true])
         {
             let indexes = view.records_start()..view.next_index();
-            let scan = RecordScan { indexes, is_reverse, keys, limit: 1 + self.next() % 40 };
+            let scan = RecordScan {
+                indexes,
+                is_reverse,
+                keys,
+                limit: 1 + self.next() % 40,
+                detail: Detail::Whole,
+            };
             assert_eq!(all_records(&view, scan.clone())?, all_records(expected, scan)?);
         }
         let first = view.history_start_unix_ms();
@@ -764,7 +770,14 @@ fn an_old_state_of_thousands_of_keys_is_read_in_pages() {
         Command::put_all((0..2500).step_by(step).map(|it| (key(it), Value::from(7))).collect())
     };
     let model = Model::new([set(1), set(3), set(2), set(1)]);
-    Node::at(&model, 4).check(&model).unwrap();
+    let node = Node::at(&model, 4);
+    node.check(&model).unwrap();
+    let pieces = |view: &StateView| {
+        let read = |from| view.record_piece(Index::new(2), from, |_| true).unwrap();
+        std::iter::successors(Some(read(None)), |last| Some(read(Some(last.next?)))).collect_vec()
+    };
+    assert!(pieces(&model.0[3].2).len() > 1);
+    assert_eq!(pieces(&node.state.view().blocking()), pieces(&model.0[3].2));
 }
 
 #[test]

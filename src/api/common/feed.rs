@@ -42,7 +42,10 @@ const LOADED_MAX_BYTES: usize = 4 << 20;
 
 /// Output that is produced lazily as the client reads it. An error after the first chunk may be
 /// within a message, so it breaks the stream.
-pub(crate) type Chunks = BoxStream<'static, Result<Bytes, StoreError>>;
+pub(crate) type Chunks = Output<Bytes>;
+
+/// Chunks, or what they are built from.
+pub(crate) type Output<T> = BoxStream<'static, Result<T, StoreError>>;
 
 /// Produces the output for the subscriptions of a stream.
 pub(crate) trait Feed: Send + 'static {
@@ -156,19 +159,19 @@ pub(crate) fn with_headers(body: Body, content_type: HeaderValue) -> Response {
 }
 
 /// Charges changes until the chunks that are built from them have been sent.
-pub(crate) fn hold_changes(
+pub(crate) fn hold_changes<T: 'static>(
     budget: &Budget,
     changes: &[KeyChange],
-) -> impl FnOnce(Chunks) -> Chunks + use<> {
+) -> impl FnOnce(Output<T>) -> Output<T> + use<T> {
     let bytes: usize = changes.iter().map(KeyChange::memory_len).sum();
     hold(budget.overdraw(bytes + loaded_bytes(changes.iter())))
 }
 
 /// Like [`hold_changes`], for records.
-pub(crate) fn hold_items(
+pub(crate) fn hold_items<T: 'static>(
     budget: &Budget,
     items: &[HistoryItem],
-) -> impl FnOnce(Chunks) -> Chunks + use<> {
+) -> impl FnOnce(Output<T>) -> Output<T> + use<T> {
     let bytes: usize = items.iter().map(HistoryItem::memory_len).sum();
     hold(budget.overdraw(bytes + loaded_bytes(items.iter().filter_map(HistoryItem::as_change))))
 }
@@ -179,7 +182,7 @@ fn loaded_bytes<'a>(changes: impl Iterator<Item = &'a KeyChange>) -> usize {
     values.map(IndexEntry::stored_len).sum::<usize>().min(LOADED_MAX_BYTES)
 }
 
-fn hold(permit: Permit) -> impl FnOnce(Chunks) -> Chunks {
+fn hold<T: 'static>(permit: Permit) -> impl FnOnce(Output<T>) -> Output<T> {
     move |chunks| {
         Box::pin(chunks.inspect(move |_| {
             let _permit = &permit;

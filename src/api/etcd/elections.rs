@@ -7,6 +7,7 @@ use axum::extract::Request;
 use axum::http::HeaderValue;
 use axum::response::Response;
 use bitacora_admission::Budget;
+use bitacora_state::ChangePage;
 use bitacora_types::{Index, IndexEntry, Key, KeyEntry};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
@@ -151,12 +152,14 @@ impl Feed for Observer {
         from: Index,
     ) -> Result<(Chunks, Option<Index>), StoreError> {
         let keys = lock_key_range(&self.name);
-        let (changes, next, _permit) =
+        let (ChangePage { changes, next, .. }, _permit) =
             match self.app.store.read_changes(&self.budget, from, &keys).await {
-                Ok((changes, next, _)) if changes.is_empty() => {
-                    return Ok((feed::no_chunks(), Some(next)));
+                Ok((page, _)) if page.changes.is_empty() && page.large.is_none() => {
+                    return Ok((feed::no_chunks(), Some(page.next)));
                 }
-                Err(StoreError::Compacted { first, .. }) => (Vec::new(), first, None),
+                Err(StoreError::Compacted { first, .. }) => {
+                    (ChangePage { next: first, ..ChangePage::default() }, None)
+                }
                 found => found?,
             };
         let mut leaders = Vec::new();

@@ -29,7 +29,7 @@ use super::proto::{
 };
 use super::status::Status;
 use super::translate::range::{self, to_i64};
-use super::watch_events::{EventFormat, with_watch_id};
+use super::watch_events::{EventFormat, Events, with_watch_id};
 use crate::api::App;
 use crate::api::common::auth::access::{Access, RequestedKeys};
 use crate::api::common::budget::request_budget;
@@ -220,26 +220,22 @@ impl WatchStream {
             let first = first.max(store.with_state(StateView::history_start));
             return Err(StoreError::Compacted { first, first_unix_ms: None });
         }
-        let (mut changes, next, _permit) =
-            store.read_changes(&self.budget, from, &watch.keys).await?;
-        // The state before a compaction is gone, and Kubernetes expects that here too.
-        let oldest = changes.iter_mut().take_while(|change| Some(change.index) <= compacted);
-        oldest.for_each(|change| change.before = None);
-        // `prev_kv` is optional. After an error, clients would resume at the same event for ever.
-        for change in &mut changes {
-            if let Some(before) = &change.before
-                && store.is_damaged(&self.budget, &change.key, before).await
-            {
-                change.before = None;
-            }
-        }
+        let (page, _permit) = store.read_changes(&self.budget, from, &watch.keys).await?;
         let (revision, now) = store.revision();
         let batch_revision = watch.is_behind.then_some(revision);
-        watch.is_behind &= next < now;
-        Ok((
-            watch.format.responses(self.app.clone(), self.budget.clone(), changes, batch_revision),
-            next,
-        ))
+        watch.is_behind &= page.next < now;
+        let events = Events {
+            app: self.app.clone(),
+            budget: self.budget.clone(),
+            format: watch.format,
+            compacted,
+            batch_revision,
+        };
+        let responses = match page.large {
+            Some(index) => Box::pin(events.of_large_record(index, watch.keys.clone())).await?,
+            None => events.of_changes(page.changes).await,
+        };
+        Ok((responses, page.next))
     }
 
     /// Cancels a watch, because this node has forgotten the changes before `first`. The response

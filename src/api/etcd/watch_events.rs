@@ -4,9 +4,10 @@
 //! - All changes of a revision that a watch sees come in one response, unless its client
 //!   accepts fragments.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bitacora_admission::Budget;
+use bitacora_state::HistoryItem;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_types::{Index, IndexEntry, KeyEntry, KeyMetadata};
 use bytes::Bytes;
@@ -20,8 +21,8 @@ use super::proto::watch_create_request::Filter;
 use super::proto::{Event, WatchCreateRequest, WatchResponse};
 use super::translate::range::{field_len, key_value_len, to_key_value, without_value};
 use crate::api::App;
-use crate::api::common::feed::{self, Chunks};
-use crate::store::{KeyChange, into_batches};
+use crate::api::common::feed::{self, Chunks, Output};
+use crate::store::{KeyChange, StoreError, into_batches};
 
 /// Maximum size of a fragment with several events. gRPC's clients accept 4 MiB by default. A
 /// larger response is encoded while the client reads it.
@@ -61,61 +62,148 @@ impl EventFormat {
             (keys.start.escape_ascii(), keys.end.as_deref().unwrap_or_default().escape_ascii());
         format!("etcd {flags:?} {id:?} {start}\n{end}")
     }
+}
 
-    /// One response for each revision, or with `batch_revision` one for all of them. Each is built
-    /// when the client reads it.
-    pub(super) fn responses(
+/// Builds the responses to one read of a watch. Each is built when the client reads it.
+#[derive(Clone)]
+pub(super) struct Events {
+    pub(super) app: App,
+    pub(super) budget: Budget,
+    pub(super) format: EventFormat,
+    /// The state before this compaction is gone, and Kubernetes expects that in `prev_kv` too.
+    pub(super) compacted: Option<Index>,
+    /// With it, all changes are in one response, instead of one for each revision.
+    pub(super) batch_revision: Option<Index>,
+}
+
+impl Events {
+    pub(super) async fn of_changes(self, changes: Vec<KeyChange>) -> Chunks {
+        let mut changes = self.select(changes);
+        for change in &mut changes {
+            if self.is_previous_damaged(change).await {
+                change.before = None;
+            }
+        }
+        self.responses(changes, false)
+    }
+
+    /// Reads the record twice, because a gRPC message begins with its length.
+    pub(super) async fn of_large_record(
         self,
-        app: App,
-        budget: Budget,
-        mut changes: Vec<KeyChange>,
-        batch_revision: Option<Index>,
-    ) -> Chunks {
-        changes.retain(|it| if it.after.is_some() { self.has_puts } else { self.has_deletes });
-        changes.iter_mut().filter(|_| !self.has_previous).for_each(|change| change.before = None);
-        let hold = feed::hold_changes(&budget, &changes);
+        index: Index,
+        keys: KeyRange,
+    ) -> Result<Chunks, StoreError> {
+        let mut damaged = BTreeSet::new();
+        let mut count = 0;
+        let mut events_len = 0;
+        let mut pieces = self.pieces(index, keys.clone());
+        while let Some(changes) = pieces.try_next().await? {
+            for mut change in changes {
+                if self.is_previous_damaged(&change).await {
+                    damaged.insert(change.key.clone());
+                    change.before = None;
+                }
+                count += 1;
+                events_len += event_len(&change);
+            }
+        }
+        if count == 0 {
+            return Ok(feed::no_chunks());
+        }
+        let pieces = self.pieces(index, keys).map_ok(move |mut changes| {
+            let unreadable = changes.iter_mut().filter(|change| damaged.contains(&change.key));
+            unreadable.for_each(|change| change.before = None);
+            changes
+        });
+        if self.format.has_fragments && events_len > FRAGMENT_BYTES {
+            let fragments = pieces.map_ok(move |changes| {
+                count -= changes.len();
+                self.clone().responses(changes, count > 0)
+            });
+            return Ok(fragments.try_flatten().boxed());
+        }
+        let head = self.head(index, false);
+        let encoding = self.format.encoding;
+        let batches = pieces.map_ok(move |changes| {
+            let hold = feed::hold_changes(&self.budget, &changes);
+            hold(self.app.store.load_batches(&self.budget, into_batches(changes)).boxed())
+        });
+        let batches = batches.try_flatten().map_ok(|batch| batch.iter().map(event).collect());
+        let chunks = large_message::chunks(encoding, &head, batches, events_len).boxed();
+        if events_len > FRAGMENT_BYTES {
+            return Ok(chunks);
+        }
+        // In one chunk, as in `encode`.
+        Ok(feed::single_chunk(chunks.try_collect::<Vec<_>>().await?.concat()))
+    }
+
+    fn pieces(&self, index: Index, keys: KeyRange) -> Output<Vec<KeyChange>> {
+        let is_wanted = move |item: &HistoryItem| item.is_within(&keys);
+        let events = self.clone();
+        let select = move |items: Vec<HistoryItem>| {
+            events.select(items.into_iter().filter_map(HistoryItem::into_change).collect())
+        };
+        self.app.store.record_pieces(&self.budget, index, is_wanted).map_ok(select).boxed()
+    }
+
+    /// What the options of the watch leave of these changes.
+    fn select(&self, mut changes: Vec<KeyChange>) -> Vec<KeyChange> {
+        let EventFormat { has_puts, has_deletes, has_previous, .. } = self.format;
+        changes.retain(|change| if change.after.is_some() { has_puts } else { has_deletes });
+        for change in &mut changes {
+            if !has_previous || Some(change.index) <= self.compacted {
+                change.before = None;
+            }
+        }
+        changes
+    }
+
+    /// `prev_kv` is optional. After an error, clients would resume at the same event for ever.
+    async fn is_previous_damaged(&self, change: &KeyChange) -> bool {
+        let Some(before) = &change.before else { return false };
+        self.app.store.is_damaged(&self.budget, &change.key, before).await
+    }
+
+    fn head(&self, revision: Index, is_fragment: bool) -> WatchResponse {
+        WatchResponse {
+            header: Some(header(&self.app, self.batch_revision.unwrap_or(revision))),
+            watch_id: self.format.watch_id,
+            fragment: is_fragment,
+            ..WatchResponse::default()
+        }
+    }
+
+    /// With `is_continued`, more changes of the last revision follow these.
+    fn responses(self, changes: Vec<KeyChange>, is_continued: bool) -> Chunks {
+        let hold = feed::hold_changes(&self.budget, &changes);
         let mut rest = VecDeque::from(changes);
         let next_response = move || {
             let first = rest.front()?;
             let (revision, mut bytes, mut count) = (first.index, event_len(first), 1);
-            let belongs = |it: &KeyChange| batch_revision.is_some() || it.index == revision;
-            let fits = |bytes| !self.has_fragments || bytes <= FRAGMENT_BYTES;
+            let belongs = |it: &KeyChange| self.batch_revision.is_some() || it.index == revision;
+            let fits = |bytes| !self.format.has_fragments || bytes <= FRAGMENT_BYTES;
             while let Some(change) =
                 rest.get(count).filter(|it| belongs(it) && fits(bytes + event_len(it)))
             {
                 bytes += event_len(change);
                 count += 1;
             }
-            // A large entry comes last, and a copy of its changes would not be charged.
-            let part = if count == rest.len() {
-                std::mem::take(&mut rest).into()
-            } else {
-                rest.drain(..count).collect()
-            };
-            let head = WatchResponse {
-                header: Some(header(&app, batch_revision.unwrap_or(revision))),
-                watch_id: self.watch_id,
-                fragment: rest.front().is_some_and(belongs),
-                ..WatchResponse::default()
-            };
-            Some(self.encode((&app, &budget), head, part, bytes))
+            let part = rest.drain(..count).collect();
+            let head = self.head(revision, rest.front().map_or(is_continued, belongs));
+            Some(self.encode(head, part, bytes))
         };
         hold(stream::iter(std::iter::from_fn(next_response)).flatten().boxed())
     }
 
     /// `events_len` is the length of these changes in protobuf.
-    fn encode(
-        self,
-        (app, budget): (&App, &Budget),
-        head: WatchResponse,
-        changes: Vec<KeyChange>,
-        events_len: usize,
-    ) -> Chunks {
+    fn encode(&self, head: WatchResponse, changes: Vec<KeyChange>, events_len: usize) -> Chunks {
+        let Self { app, budget, .. } = self;
+        let encoding = self.format.encoding;
         let to_events = |batch: Vec<_>| batch.iter().map(event).collect();
         // In one chunk: some clients of the JSON gateway take each chunk for a response.
         if events_len <= FRAGMENT_BYTES || changes.len() == 1 {
             let encode = move |events| {
-                self.encoding.encode_stream_item(&WatchResponse { events, ..head.clone() })
+                encoding.encode_stream_item(&WatchResponse { events, ..head.clone() })
             };
             return app
                 .store
@@ -125,7 +213,7 @@ impl EventFormat {
                 .boxed();
         }
         let batches = app.store.load_batches(budget, into_batches(changes)).map_ok(to_events);
-        large_message::chunks(self.encoding, &head, batches, events_len).boxed()
+        large_message::chunks(encoding, &head, batches, events_len).boxed()
     }
 }
 

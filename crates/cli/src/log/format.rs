@@ -20,8 +20,10 @@ const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// One line. With `has_diff`, the changes follow on their own lines.
 pub(super) fn format_record(record: &Record, has_diff: bool) -> String {
-    let changes = if has_diff { String::new() } else { list(&record.changes, format_change) };
-    let keys = list(&record.keys, |item| format_key(item, CHARS_SHOWN));
+    let omitted = record.omitted.unwrap_or_default();
+    let changes =
+        if has_diff { String::new() } else { list(&record.changes, omitted, format_change) };
+    let keys = list(&record.keys, omitted, |item| format_key(item, CHARS_SHOWN));
     let parts = [format_outcome(record), format_action(record), keys, changes];
     let what: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
     let (time, author) =
@@ -68,11 +70,12 @@ fn format_action(record: &Record) -> String {
     escape_and_truncate(&text, usize::MAX)
 }
 
-fn list<T>(items: &[T], format: impl Fn(&T) -> String) -> String {
+/// `omitted` more follow the items, if there are any.
+fn list<T>(items: &[T], omitted: u64, format: impl Fn(&T) -> String) -> String {
     let shown = items.iter().take(KEYS_SHOWN).map(format).collect::<Vec<_>>().join(", ");
     match items.len().saturating_sub(KEYS_SHOWN) {
         0 => shown,
-        more => format!("{shown}, and {more} more"),
+        more => format!("{shown}, and {} more", more as u64 + omitted),
     }
 }
 

@@ -10,7 +10,7 @@ use axum::response::Response;
 use bitacora_admission::Budget;
 use bitacora_api::Bookmark;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_state::{Author, HistoryItem, RecordPage, RecordScan};
+use bitacora_state::{Author, Detail, HistoryItem, RecordPage, RecordScan};
 use bitacora_types::{Index, Right, whole_ms};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -18,7 +18,7 @@ use http_body::Frame;
 
 use super::framing::{self, Framing};
 use super::moment::Moment;
-use super::records;
+use super::records::{Encoder, View};
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
@@ -51,6 +51,11 @@ pub(crate) const LOG_PARAMS: &[Param] = &[
         "Where the page begins; default: the oldest record, or with `reverse` the newest.",
     ),
     params::LIMIT,
+    Param::new(
+        "summary",
+        ParamKind::Flag(false),
+        "Whether to return only the beginning of each record.",
+    ),
     Param::new("follow", ParamKind::Flag(false), "Whether new records follow; `limit` is ignored."),
     framing::MAX_STALENESS,
 ];
@@ -72,12 +77,14 @@ pub(crate) async fn log(mut context: Context) -> Result<Response, ApiError> {
     let end = if is_reverse { end.min(applied.map_or(Index::default(), Index::next)) } else { end };
     let page = feed.first_page(start, end, is_reverse, limit).await?;
     let mut response = if follow {
-        let start = page.items.first().map_or(page.rest.start, HistoryItem::index);
+        let first = page.items.first().map(HistoryItem::index).or(page.large);
+        let start = first.unwrap_or(page.rest.start);
         let start = (None, app.store.subscribe(Topic::log(), start));
         feed::stream_response(&app, budget, feed, start, (max_staleness, access))
     } else {
-        let mut response = feed.page_response(page.items).await?;
-        set_page_headers(response.headers_mut(), &page.rest, is_reverse);
+        let rest = page.rest.clone();
+        let mut response = feed.page_response(page).await?;
+        set_page_headers(response.headers_mut(), &rest, is_reverse);
         response
     };
     response.headers_mut().extend(applied.map(|index| (INDEX, index.get().into())));
@@ -122,12 +129,21 @@ struct LogFeed {
     searched_keys: Option<KeyRange>,
     filter: Arc<Filter>,
     framing: Framing,
+    detail: Detail,
 }
 
 struct Filter {
     access: Access,
     keys: Option<KeyRange>,
     author: Option<Author>,
+}
+
+impl Filter {
+    fn accepts(&self, item: &HistoryItem) -> bool {
+        self.author.as_ref().is_none_or(|author| *author == item.header().author)
+            && self.keys.as_ref().is_none_or(|keys| item.is_within(keys))
+            && self.access.may_see(item)
+    }
 }
 
 impl LogFeed {
@@ -138,11 +154,20 @@ impl LogFeed {
         let author = params.text("author")?.map(|text| text.parse::<Author>()).transpose();
         let author = author.map_err(|error| params::bad_parameter("author", error))?;
         let framing = Framing::from_accept(&head.headers);
-        let name = format!("log {keys:?} {author:?} {framing:?} {}", access.cache_key());
+        let detail = if params.flag("summary", false)? { Detail::Summary } else { Detail::Bounded };
+        let name = format!("log {keys:?} {author:?} {framing:?} {detail:?} {}", access.cache_key());
         let searched_keys =
             keys.clone().filter(|keys| access.check_keys(Right::Read, keys).is_ok());
         let filter = Arc::new(Filter { access: access.clone(), keys, author });
-        Ok(Self { app: app.clone(), budget: budget.clone(), name, searched_keys, filter, framing })
+        Ok(Self {
+            app: app.clone(),
+            budget: budget.clone(),
+            name,
+            searched_keys,
+            filter,
+            framing,
+            detail,
+        })
     }
 
     async fn page(
@@ -151,14 +176,15 @@ impl LogFeed {
         is_reverse: bool,
         limit: usize,
     ) -> Result<RecordPage, StoreError> {
-        let scan = RecordScan { indexes, is_reverse, keys: self.searched_keys.clone(), limit };
-        let filter = self.filter.clone();
-        let is_wanted = move |item: &HistoryItem| {
-            filter.author.as_ref().is_none_or(|author| *author == item.header().author)
-                && filter.keys.as_ref().is_none_or(|keys| item.is_within(keys))
-                && filter.access.may_see(item)
+        let scan = RecordScan {
+            indexes,
+            is_reverse,
+            keys: self.searched_keys.clone(),
+            limit,
+            detail: self.detail,
         };
-        self.app.store.read_records(&self.budget, scan, is_wanted).await
+        let filter = self.filter.clone();
+        self.app.store.read_records(&self.budget, scan, move |item| filter.accepts(item)).await
     }
 
     /// Without `start`, the page is bounded by the oldest record.
@@ -184,14 +210,24 @@ impl LogFeed {
         }
     }
 
-    fn encode(&self, items: Vec<HistoryItem>) -> Chunks {
-        let source = (&self.app.store, &self.budget);
-        records::encode_lines(source, items, self.framing, records::View::Log)
+    fn encode(&self, page: RecordPage) -> Chunks {
+        let encoder = Encoder {
+            store: self.app.store.clone(),
+            budget: self.budget.clone(),
+            framing: self.framing,
+            view: if self.detail == Detail::Summary { View::Summary } else { View::Log },
+        };
+        let lines = encoder.lines(page.items, page.omitted);
+        let Some(index) = page.large else { return lines };
+        let filter = self.filter.clone();
+        let pieces =
+            self.app.store.record_pieces(&self.budget, index, move |item| filter.accepts(item));
+        lines.chain(encoder.large_line(pieces.boxed())).boxed()
     }
 
     /// An error in the first chunk is still the response. A later one breaks the connection.
-    async fn page_response(&self, items: Vec<HistoryItem>) -> Result<Response, StoreError> {
-        let mut chunks = self.encode(items);
+    async fn page_response(&self, page: RecordPage) -> Result<Response, StoreError> {
+        let mut chunks = self.encode(page);
         let (first, second) =
             (chunks.try_next().await?.unwrap_or_default(), chunks.try_next().await?);
         let body = match second {
@@ -223,8 +259,9 @@ impl Feed for LogFeed {
         _: SubscriptionId,
         from: Index,
     ) -> Result<(Chunks, Option<Index>), StoreError> {
-        let RecordPage { items, rest } = self.page(from..NO_END, false, FOLLOW_PAGE_LEN).await?;
-        Ok((self.encode(items), Some(rest.start)))
+        let page = self.page(from..NO_END, false, FOLLOW_PAGE_LEN).await?;
+        let next = page.rest.start;
+        Ok((self.encode(page), Some(next)))
     }
 
     fn bookmark(&self, subscriber: &Subscriber, age: Option<Duration>) -> Option<Bytes> {

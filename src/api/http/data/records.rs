@@ -1,5 +1,6 @@
 //! Records as JSON. The log, watches and a key's history are views of them.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use bitacora_admission::Budget;
@@ -9,12 +10,15 @@ use bitacora_state::{
 };
 use bitacora_types::{Index, Key, NodeName};
 use bytes::Bytes;
-use futures_util::StreamExt;
+use futures_util::{StreamExt, TryStreamExt};
 
 use super::framing::Framing;
-use crate::api::common::feed::{self, Chunks};
+use crate::api::common::feed::{self, Chunks, Output};
 use crate::api::common::fields::{item, key_item, metadata_item, to_json};
 use crate::store::{KeyChange, Store, StoreError, into_batches};
+
+/// A multiple of 4, so that base64 stays valid.
+const SUMMARY_VALUE_BYTES: usize = 256;
 
 fn salvaged_item(key: &Key, entry: &Salvaged) -> Item {
     match entry {
@@ -23,6 +27,20 @@ fn salvaged_item(key: &Key, entry: &Salvaged) -> Item {
             Item { damaged: Some(true), ..metadata_item(key, *metadata) }
         }
     }
+}
+
+/// With only the beginning of a long value.
+fn summary_item(key: &Key, entry: &Salvaged) -> Item {
+    let mut item = salvaged_item(key, entry);
+    if let Salvaged::Intact(entry) = entry
+        && entry.value().as_bytes().len() > SUMMARY_VALUE_BYTES
+    {
+        item.value_bytes = Some(entry.value().as_bytes().len());
+        for text in item.value.iter_mut().chain(&mut item.value_base64) {
+            text.truncate(text.floor_char_boundary(SUMMARY_VALUE_BYTES));
+        }
+    }
+    item
 }
 
 pub(super) fn change_json<E>(
@@ -39,7 +57,7 @@ pub(super) fn change_json<E>(
 }
 
 /// A record without its keys and changes.
-fn record_json(header: &RecordHeader) -> String {
+fn record_json(header: &RecordHeader, omitted: Option<u64>) -> String {
     let (outcome, reason, duplicate_of) = match header.outcome {
         RecordOutcome::Applied => ("applied", None, None),
         RecordOutcome::Rejected(reason) => ("rejected", Some(reason.as_str().to_owned()), None),
@@ -53,6 +71,7 @@ fn record_json(header: &RecordHeader) -> String {
         outcome: outcome.to_owned(),
         reason,
         duplicate_of,
+        omitted,
         idempotency_key: header.write_id.as_ref().map(ToString::to_string),
         ..action_json(&header.action)
     })
@@ -96,14 +115,16 @@ fn action_json(action: &Action) -> Record {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum View {
     Log,
+    /// The log, with only the beginning of each value.
+    Summary,
     Watch,
 }
 
 impl View {
     /// The JSON object to which the keys or the changes are added.
-    fn header_json(self, header: &RecordHeader) -> String {
+    fn header_json(self, header: &RecordHeader, omitted: Option<u64>) -> String {
         match self {
-            Self::Log => record_json(header),
+            Self::Log | Self::Summary => record_json(header, omitted),
             // A watch has only applied changes, so it omits the rest of the header.
             Self::Watch => to_json(&WatchEvent {
                 index: Some(header.position.index.get()),
@@ -125,24 +146,47 @@ impl View {
     }
 }
 
-/// One line for each record. Values are loaded as the client reads, so a line may be of any length.
-pub(super) fn encode_lines(
-    (store, budget): (&Store, &Budget),
-    items: Vec<HistoryItem>,
-    framing: Framing,
-    view: View,
-) -> Chunks {
-    let hold = feed::hold_items(budget, &items);
-    let lengths = items.chunk_by(|one, next| one.index() == next.index()).map(<[_]>::len);
-    let mut lines = Lines { lengths: lengths.rev().collect(), left: 0, framing, view };
-    let batches =
-        store.load_batches(budget, into_batches(items.into_iter().map(Salvage).collect()));
-    hold(batches.map(move |batch| lines.encode(&batch?)).boxed())
+/// Encodes records as lines. Values are loaded as the client reads, so a line may be of any length.
+#[derive(Clone)]
+pub(super) struct Encoder {
+    pub(super) store: Store,
+    pub(super) budget: Budget,
+    pub(super) framing: Framing,
+    pub(super) view: View,
+}
+
+impl Encoder {
+    /// One line for each record. `omitted` has the number of further items of a record.
+    pub(super) fn lines(&self, items: Vec<HistoryItem>, omitted: BTreeMap<Index, u64>) -> Chunks {
+        let lengths = items.chunk_by(|one, next| one.index() == next.index()).map(<[_]>::len);
+        let mut lines = self.start(lengths.rev().collect(), omitted);
+        self.load(items).map(move |batch| lines.encode(&batch?)).boxed()
+    }
+
+    /// One line for the pieces of a large record.
+    pub(super) fn large_line(&self, pieces: Output<Vec<HistoryItem>>) -> Chunks {
+        let mut lines = self.start(vec![usize::MAX], BTreeMap::new());
+        let end = format!("]}}{}", lines.line_end());
+        let encoder = self.clone();
+        let batches = pieces.map_ok(move |items| encoder.load(items)).try_flatten();
+        batches.map(move |batch| lines.encode(&batch?)).chain(feed::single_chunk(end)).boxed()
+    }
+
+    fn start(&self, lengths: Vec<usize>, omitted: BTreeMap<Index, u64>) -> Lines {
+        Lines { lengths, omitted, left: 0, framing: self.framing, view: self.view }
+    }
+
+    fn load(&self, items: Vec<HistoryItem>) -> Output<Vec<HistoryItem<Salvaged>>> {
+        let hold = feed::hold_items(&self.budget, &items);
+        let batches = into_batches(items.into_iter().map(Salvage).collect());
+        hold(self.store.load_batches(&self.budget, batches).boxed())
+    }
 }
 
 struct Lines {
     /// The number of items in each line that has not begun. The next one is last.
     lengths: Vec<usize>,
+    omitted: BTreeMap<Index, u64>,
     /// How many items the current line lacks.
     left: usize,
     framing: Framing,
@@ -159,10 +203,18 @@ impl Lines {
         Ok(text.into())
     }
 
+    fn line_end(&self) -> &'static str {
+        if self.framing == Framing::ServerSentEvents { "\n\n" } else { "\n" }
+    }
+
     fn write_item(&mut self, text: &mut String, item: &HistoryItem<Salvaged>) {
+        let to_item = match self.view {
+            View::Summary => summary_item,
+            View::Log | View::Watch => salvaged_item,
+        };
         let (list, json) = match item {
             HistoryItem::Change(change) => {
-                (",\"changes\":[", to_json(&change_json(change, salvaged_item)))
+                (",\"changes\":[", to_json(&change_json(change, to_item)))
             }
             HistoryItem::Unchanged(_, Some(key)) => {
                 (",\"keys\":[", to_json(&key_item(key.as_bytes())))
@@ -178,14 +230,14 @@ impl Lines {
                 // Writing to a String cannot fail.
                 let _ = write!(text, "id: {}\ndata: ", item.index());
             }
-            let header = self.view.header_json(item.header());
+            let header = self.view.header_json(item.header(), self.omitted.remove(&item.index()));
             text.extend([header.strip_suffix('}').unwrap_or_default(), list]);
         }
         text.push_str(&json);
         self.left -= 1;
         if self.left == 0 {
             text.push_str(if list.is_empty() { "}" } else { "]}" });
-            text.push_str(if is_event { "\n\n" } else { "\n" });
+            text.push_str(self.line_end());
         }
     }
 }

@@ -1,21 +1,23 @@
 //! `GET /v1/watch`: the changes of keys, as they are applied.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::http::HeaderValue;
 use axum::response::Response;
 use bitacora_admission::Budget;
 use bitacora_api::WatchEvent;
-use bitacora_state::HistoryItem;
 use bitacora_state::command::txn::KeyRange;
+use bitacora_state::{HistoryItem, KeyChange};
 use bitacora_types::{Index, whole_ms};
 use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt};
 use http_body::Frame;
 use tokio::time::Instant;
 
 use super::framing::{self, Framing};
 use super::moment::Moment;
-use super::records;
+use super::records::{Encoder, View};
 use crate::api::App;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed};
@@ -143,14 +145,32 @@ impl Feed for WatchFeed {
         _: SubscriptionId,
         from: Index,
     ) -> Result<(Chunks, Option<Index>), StoreError> {
-        let (mut changes, next, _permit) =
-            self.app.store.read_changes(&self.budget, from, &self.keys).await?;
+        let store = &self.app.store;
+        let (page, _permit) = store.read_changes(&self.budget, from, &self.keys).await?;
+        let encoder = Encoder {
+            store: store.clone(),
+            budget: self.budget.clone(),
+            framing: self.framing,
+            view: View::Watch,
+        };
+        let with_prev = self.with_prev;
+        let to_item = move |change: KeyChange| {
+            HistoryItem::Change(KeyChange { before: change.before.filter(|_| with_prev), ..change })
+        };
+        if let Some(index) = page.large {
+            let keys = self.keys.clone();
+            let pieces =
+                store.record_pieces(&self.budget, index, move |item| item.is_within(&keys));
+            let pieces = pieces.map_ok(move |items| {
+                items.into_iter().filter_map(HistoryItem::into_change).map(to_item).collect()
+            });
+            return Ok((encoder.large_line(pieces.boxed()), Some(page.next)));
+        }
+        let mut changes = page.changes;
         changes
             .sort_unstable_by(|one, other| (one.index, &one.key).cmp(&(other.index, &other.key)));
-        changes.iter_mut().filter(|_| !self.with_prev).for_each(|change| change.before = None);
-        let items = changes.into_iter().map(HistoryItem::Change).collect();
-        let source = (&self.app.store, &self.budget);
-        Ok((records::encode_lines(source, items, self.framing, records::View::Watch), Some(next)))
+        let items = changes.into_iter().map(to_item).collect();
+        Ok((encoder.lines(items, BTreeMap::new()), Some(page.next)))
     }
 
     fn bookmark(&self, subscriber: &Subscriber, age: Option<Duration>) -> Option<Bytes> {
