@@ -9,7 +9,7 @@
 //! # Invariants
 //! - A command of a newer format is proposed only after an `Upgrade` to this format was
 //!   applied. Retention is the exception: a member that is down must not let the history grow
-//!   without limit, so it waits only for members that report an older format.
+//!   without limit, so it waits long only for members that have reported an older format.
 //! - An `Upgrade` is proposed only after each member, learners too, has reported that it
 //!   supports the format.
 
@@ -98,10 +98,7 @@ impl Consensus {
     }
 
     /// The members that do not support the format, and those that have not reported theirs.
-    pub(crate) fn members_blocking_upgrade(
-        &self,
-        format: Format,
-    ) -> (Vec<NodeName>, Vec<NodeName>) {
+    fn members_blocking_upgrade(&self, format: Format) -> (Vec<NodeName>, Vec<NodeName>) {
         let members = self.raft.effective_membership();
         let me = self.raft.context().me.node.get();
         let (mut outdated, mut unresponsive) = (Vec::new(), Vec::new());

@@ -25,24 +25,26 @@ impl StateView {
     /// [`ReadError::Compacted`] if a record that was removed may be later than this time, and
     /// [`ReadError::AmbiguousTime`] if a wrong clock has left more than one answer.
     pub fn index_after(&self, unix_ms: u64, now_unix_ms: u64) -> Result<Index, ReadError> {
-        let newest = self.history_end_unix_ms().unwrap_or_default();
-        // A later time is from a clock that has been corrected since.
-        let horizon = now_unix_ms.max(newest).max(unix_ms).saturating_add(CLOCK_SKEW_MAX_MS);
+        // A later time is from a wrong clock.
+        let horizon = now_unix_ms.max(unix_ms).saturating_add(CLOCK_SKEW_MAX_MS);
         if self.history_start_unix_ms().is_none_or(|start| unix_ms < start && start <= horizon) {
             self.check_records_retained(Index::default())?;
         }
         let all = self.records_start()..self.next_index();
         let later = self.first_within(all.clone(), &(unix_ms.saturating_add(1)..=horizon))?;
         let earlier_end = self.end_of_last_within(all, &(0..=unix_ms))?;
-        let is_certain = later == earlier_end
-            || (later < earlier_end && self.is_skew(later..earlier_end, unix_ms)?);
-        if is_certain {
+        let uncertain = if later == earlier_end {
+            self.uncertain_around(later, unix_ms)?
+        } else if later < earlier_end && self.is_skew(later..earlier_end, unix_ms)? {
+            later..later
+        } else {
+            later.min(earlier_end)..later.max(earlier_end)
+        };
+        if uncertain.is_empty() {
             return Ok(later);
         }
-        Err(ReadError::AmbiguousTime {
-            first: later.min(earlier_end),
-            last: later.max(earlier_end).previous().unwrap_or_default(),
-        })
+        let last = uncertain.end.previous().unwrap_or_default();
+        Err(ReadError::AmbiguousTime { first: uncertain.start, last })
     }
 
     /// The first entry that is not before this time. See [`Self::index_after`].
@@ -94,6 +96,27 @@ impl StateView {
         recent.or_else(|| Some(self.spans().last()?.last_unix_ms))
     }
 
+    /// The records on both sides of `crossing`, the only place where the times pass `unix_ms`, whose
+    /// times are out of order. Such a record may really be on the other side.
+    fn uncertain_around(&self, crossing: Index, unix_ms: u64) -> Result<Range<Index>, ReadError> {
+        let start = self.records_start();
+        let end = self.next_index();
+        let mut uncertain = crossing..crossing;
+        if let Some(previous) = crossing.previous().filter(|previous| *previous >= start)
+            && let Some(own) = self.record_unix_ms(previous)?
+        {
+            let later = own.saturating_add(CLOCK_SKEW_MAX_MS + 1)..=unix_ms;
+            let found = self.end_of_last_within(start..crossing, &later)?;
+            uncertain.start = if found > start { found } else { crossing };
+        }
+        if let Some(own) = self.record_unix_ms(crossing)? {
+            let earlier = unix_ms..=own.saturating_sub(CLOCK_SKEW_MAX_MS + 1);
+            let found = self.first_within(crossing.next()..end, &earlier)?;
+            uncertain.end = if found < end { found } else { crossing };
+        }
+        Ok(uncertain)
+    }
+
     /// Whether all these records are close to this time.
     fn is_skew(&self, indexes: Range<Index>, unix_ms: u64) -> Result<bool, ReadError> {
         let earlier = unix_ms.checked_sub(CLOCK_SKEW_MAX_MS + 1).map(|last| 0..=last);
@@ -135,6 +158,9 @@ impl StateView {
         (indexes, span): Part<'_>,
         times: &RangeInclusive<u64>,
     ) -> Result<Option<Range<Index>>, ReadError> {
+        if times.is_empty() {
+            return Ok(None);
+        }
         let matching = |item: &HistoryItem| {
             (indexes.contains(&item.index()) && times.contains(&item.header().wall_unix_ms))
                 .then(|| item.index())
@@ -192,18 +218,22 @@ mod tests {
         );
         let behind = [100, 500, 20, 30, 600];
         assert_eq!(after(&behind, 400), Err((1, 3)));
-        assert_eq!(after(&behind, 550), Ok(4));
+        assert_eq!(after(&behind, 550), Err((2, 3)));
+        assert_eq!(after(&behind, 650), Ok(5));
         let ahead = [100, 99_999, 300, 400];
         assert_eq!(after(&ahead, 200), Err((1, 1)));
         assert_eq!(after(&ahead, 350), Ok(3), "a record in the future does not spoil later times");
         assert_eq!(after(&[100, 200, 300, 150, 200, 250], 199), Err((1, 3)), "set back for good");
+        assert_eq!(after(&[300, 20, 900], 600), Err((1, 1)), "behind, in a quiet cluster");
+        assert_eq!(after(&[100, 800, 700], 400), Err((1, 1)), "ahead, in a quiet cluster");
+        assert_eq!(after(&[100, 2000], 500), Err((1, 1)), "the newest record is in the future");
         assert_eq!(after(&[100, 900, 20], 400), Err((1, 2)), "the leader is behind now");
     }
 
     #[test]
     fn ordinary_skew_is_no_error() {
         assert_eq!(after(&[100, 202, 199, 200, 203, 300], 200), Ok(1));
-        assert_eq!(after(&[100, 2000], 500), Ok(1), "this node's clock may be the wrong one");
+        assert_eq!(after(&[100, 98, 302, 300], 200), Ok(2));
     }
 
     #[test]

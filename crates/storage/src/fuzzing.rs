@@ -83,7 +83,7 @@ pub fn fuzz_tables(input: &[u8]) {
     for repair in storage.damaged_tables().into_iter().filter_map(|it| storage.start_repair(it)) {
         let _ = storage.finish_repair(&repair);
     }
-    let _ = storage.cutoff_for_size(0, 0);
+    let _ = storage.cutoff_for_size(0, &(0..9));
     for cutoff in 0..4 {
         storage.raise_cutoff(Index::new(cutoff));
         let _ = storage.maintain(&Goals::default());

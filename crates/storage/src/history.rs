@@ -2,6 +2,7 @@
 //! (`docs/adr/0043-only-an-entry-removes-history.md`).
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bitacora_state::command::Cutoff;
@@ -52,9 +53,9 @@ fn latest_unix_ms(table: &TableMeta) -> u64 {
 }
 
 impl Storage {
-    /// Where the history could begin and still take `max_bytes`, if that is after a durable table. The
-    /// largest record since the time `recent_unix_ms` does not count.
-    pub fn cutoff_for_size(&self, max_bytes: u64, recent_unix_ms: u64) -> Option<Cutoff> {
+    /// Where the history could begin and still take `max_bytes`, if that is after a durable table. `recent_unix_ms`
+    /// are the times up to now whose largest record does not count.
+    pub fn cutoff_for_size(&self, max_bytes: u64, recent_unix_ms: &Range<u64>) -> Option<Cutoff> {
         let durable_end = self.snapshot()?.tables.end.sequence;
         let version = self.version();
         let all = &version.tables.history;
@@ -63,13 +64,16 @@ impl Storage {
             return None;
         }
         let tables: Vec<_> = tables.iter().map(|table| &table.meta).collect();
-        let surplus = count_surplus(&tables, max_bytes, recent_unix_ms);
-        let mut removed = tables.into_iter().take(surplus).filter(|table| table.end <= durable_end);
-        // The last time, because the latest one may be from a wrong clock.
-        let last = removed.next_back()?.history;
+        let surplus = count_surplus(&tables, max_bytes, recent_unix_ms.start);
+        let removed = tables.into_iter().take(surplus).filter(|table| table.end <= durable_end);
+        let times = removed.clone().flat_map(|table| {
+            [table.history.first_unix_ms, table.history.last_unix_ms, latest_unix_ms(table)]
+        });
+        // A time in the future is from a wrong clock.
+        let latest = times.filter(|unix_ms| *unix_ms < recent_unix_ms.end).max();
         Some(Cutoff {
-            index: Index::new(last.end_index),
-            unix_ms: last.last_unix_ms.saturating_add(1),
+            index: Index::new(removed.map(|table| table.history.end_index).max()?),
+            unix_ms: latest.map_or(0, |unix_ms| unix_ms + 1),
         })
     }
 

@@ -194,7 +194,8 @@ impl Node {
 
     /// Removes what a leader with this limit would.
     fn keep(&mut self, max_bytes: u64) -> io::Result<()> {
-        let cutoff = self.storage.cutoff_for_size(max_bytes, u64::MAX).unwrap_or_default();
+        let cutoff =
+            self.storage.cutoff_for_size(max_bytes, &(u64::MAX..u64::MAX)).unwrap_or_default();
         self.storage.raise_cutoff(cutoff.index);
         self.maintain(Goals::default())
     }
@@ -694,7 +695,7 @@ fn the_largest_recent_record_does_not_count() {
     let puts = |count| (0..count).map(|number| put(number, 5000));
     let model = Model::new(puts(50).chain([delete]).chain(puts(10)));
     let mut node = Node::at(&model, 61);
-    assert_eq!(node.storage.cutoff_for_size(50_000, 50), None);
+    assert_eq!(node.storage.cutoff_for_size(50_000, &(50..99)), None);
     node.keep(50_000).unwrap();
     assert!((40..=50).contains(&node.records_start()), "later it counts, but the delete stays");
 }
@@ -773,7 +774,7 @@ fn an_old_state_of_thousands_of_keys_is_read_in_pages() {
     let node = Node::at(&model, 4);
     node.check(&model).unwrap();
     let pieces = |view: &StateView| {
-        let read = |from| view.record_piece(Index::new(2), from, |_| true).unwrap();
+        let read = |from| view.record_piece(Index::new(3), from, |_| true).unwrap();
         std::iter::successors(Some(read(None)), |last| Some(read(Some(last.next?)))).collect_vec()
     };
     assert!(pieces(&model.0[3].2).len() > 1);

@@ -437,8 +437,7 @@ fn apply_blocked(_: &MemberReport, report: &Report) -> CheckResult {
     Some(Severity::Critical.finding(
         "apply_blocked",
         format!("applies no entries: {}", report.apply_blocked.as_ref()?),
-        "free disk space, or give up old history with bitacora discard --until INDEX. Start all \
-         members. If that does not help, follow \
+        "free disk space, and start all members. If that does not help, follow \
          docs/runbooks/BitacoraDataDamaged.md",
     ))
 }

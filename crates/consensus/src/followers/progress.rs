@@ -97,6 +97,8 @@ struct FollowerProgress {
     acknowledged: Option<Position>,
     /// How full its disk was when this leader last asked.
     disk: Option<DiskSpace>,
+    /// The format in its last response to this leader, however long ago that was.
+    last_format: Option<Format>,
     /// What it has last reported to this leader.
     history_limits: Option<HistoryLimits>,
     /// The newest format that it knows, as it said when this leader last asked.
@@ -397,6 +399,12 @@ impl ProgressTracker {
         let follower = table.members.entry(node).or_default();
         follower.disk = disk.or(follower.disk);
         follower.format = format;
+        follower.last_format = format.or(follower.last_format);
+    }
+
+    /// The format that `node` has last reported to this leader, also if it no longer responds.
+    pub(crate) fn last_format(&self, node: RaftId) -> Option<Format> {
+        self.table().members.get(&node)?.last_format
     }
 
     /// The limits that `node` has last reported to this leader.
@@ -412,6 +420,7 @@ impl ProgressTracker {
     pub(crate) fn clear_poll_results(&self) {
         for follower in self.table().members.values_mut() {
             (follower.disk, follower.format, follower.clock) = (None, None, None);
+            follower.last_format = None;
             follower.history_limits = None;
         }
     }

@@ -58,11 +58,14 @@ impl RetentionClock {
         self.trusted_unix_ms.min(self.last.wall_unix_ms)
     }
 
-    /// The wall clock, unless it has been set back. Right records would then seem to be in the future.
-    pub(super) fn wall_unless_behind(&self) -> Option<u64> {
-        let wall_unix_ms = self.last.wall_unix_ms;
-        (self.trusted_unix_ms.saturating_sub(wall_unix_ms) <= CLOCK_SKEW_MAX_MS)
-            .then_some(wall_unix_ms)
+    /// The wall clock at the last [`Self::advance`].
+    pub(super) const fn wall_unix_ms(&self) -> u64 {
+        self.last.wall_unix_ms
+    }
+
+    /// Whether the wall clock has been set back. Right records then seem to be in the future.
+    pub(super) const fn is_wall_behind(&self) -> bool {
+        self.trusted_unix_ms.saturating_sub(self.last.wall_unix_ms) > CLOCK_SKEW_MAX_MS
     }
 }
 
@@ -102,9 +105,9 @@ mod tests {
     fn a_clock_that_was_behind_is_right_soon_after_its_correction() {
         let mut clock = started(START_MS, START_MS);
         run(&mut clock, 0, 1);
-        assert_eq!((clock.now_unix_ms(), clock.wall_unless_behind()), (MINUTE_MS, None));
+        assert_eq!((clock.now_unix_ms(), clock.is_wall_behind()), (MINUTE_MS, true));
         run(&mut clock, START_MS, 1);
-        assert_eq!(clock.wall_unless_behind(), Some(clock.now_unix_ms()));
+        assert_eq!((clock.now_unix_ms(), clock.is_wall_behind()), (clock.wall_unix_ms(), false));
     }
 
     #[test]

@@ -11,8 +11,8 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bitacora_state::StateView;
 use bitacora_state::command::{Command, Cutoff, Format, HistoryLimit, Proposal, Retention};
+use bitacora_state::{CLOCK_SKEW_MAX_MS, StateView};
 use bitacora_storage::Storage;
 use bitacora_tasks::OnError;
 use bitacora_types::{Index, Term, whole_ms};
@@ -28,6 +28,8 @@ use crate::status::{Role, Status};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A member that has not reported its format to a new leader for this long is down.
+const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The file in the data directory that has the time of the retention clock.
 const CLOCK_FILE: &str = "clock";
 const CLOCK_SAVE_INTERVAL_MS: u64 = 60_000;
@@ -64,6 +66,8 @@ struct RetentionTask {
     clock: RetentionClock,
     /// The time in [`CLOCK_FILE`].
     saved_unix_ms: Option<u64>,
+    /// Whether the clock is far behind the wall clock.
+    is_late: bool,
     /// `None` while this node does not lead.
     leading: Option<Leading>,
 }
@@ -71,6 +75,8 @@ struct RetentionTask {
 /// What this node has done in one term.
 struct Leading {
     term: Term,
+    /// The monotonic time of its beginning.
+    since: Duration,
     /// The highest cutoff that may be in the log.
     proposed: Index,
     /// The records before this time were searched.
@@ -80,8 +86,9 @@ struct Leading {
 /// What a search for a cutoff needs. Times are milliseconds since 1970.
 struct Search {
     limits: HistoryLimits,
-    /// The leader's wall clock, if a search by age is due.
-    age_at_unix_ms: Option<u64>,
+    /// A later time is from a wrong clock. `u64::MAX` if the leader cannot tell.
+    now_unix_ms: u64,
+    is_age_due: bool,
 }
 
 impl RetentionTask {
@@ -96,12 +103,13 @@ impl RetentionTask {
         let newest_unix_ms = consensus.raft.with_state(StateView::history_end_unix_ms);
         let first_unix_ms = now.wall_unix_ms.min(newest_unix_ms.unwrap_or(u64::MAX));
         let clock = RetentionClock::new(saved_unix_ms.unwrap_or(first_unix_ms), now);
-        Ok(Self { consensus, data_dir, clock, saved_unix_ms, leading: None })
+        Ok(Self { consensus, data_dir, clock, saved_unix_ms, is_late: false, leading: None })
     }
 
     async fn poll(&mut self) -> io::Result<()> {
         self.clock.advance(read_clocks(&self.consensus));
         self.save_clock().await?;
+        self.warn_if_late();
         let own = self.own_limits();
         self.consensus.disks.set_history_limits(own);
         let status = self.consensus.raft.status();
@@ -112,6 +120,7 @@ impl RetentionTask {
         let mut leading =
             self.leading.take().filter(|it| it.term == status.term).unwrap_or(Leading {
                 term: status.term,
+                since: self.consensus.raft.now(),
                 proposed: Index::default(),
                 expired_unix_ms: 0,
             });
@@ -119,12 +128,39 @@ impl RetentionTask {
         if matches!(raft.blocked_apply(), Some(BlockedApply::Flush(_))) {
             raft.storage().raise_cutoff(raft.unapplied_cutoff().await);
         }
-        // Such a member would stop at the entry.
-        if self.consensus.members_blocking_upgrade(Format::RETENTION).0.is_empty() {
+        if !self.may_stop_a_member(&status, &leading) {
             self.cut(&mut leading, self.majority_limits(&status, own)).await;
         }
         self.leading = Some(leading);
         Ok(())
+    }
+
+    /// Whether a member may run 0.2.0, which cannot decode the first retention.
+    fn may_stop_a_member(&self, status: &Status, leading: &Leading) -> bool {
+        let raft = &self.consensus.raft;
+        let is_new_leader = raft.now() < leading.since + FIRST_REPORT_TIMEOUT;
+        let may_be_outdated = |node| {
+            raft.followers().last_format(node).map_or(is_new_leader, |it| it < Format::RETENTION)
+        };
+        let mut others = status.members.iter().filter(|it| it.node != raft.context().me.node);
+        raft.with_state(StateView::format) < Format::RETENTION
+            && others.any(|member| may_be_outdated(member.node))
+    }
+
+    /// Tells the operator once why records do not expire.
+    fn warn_if_late(&mut self) {
+        let late_ms = self.clock.wall_unix_ms().saturating_sub(self.clock.now_unix_ms());
+        let is_late =
+            late_ms > STEP_MAX_MS && self.consensus.raft.context().log.history_max_age.is_some();
+        if is_late && !self.is_late {
+            tracing::warn!(
+                event = "retention_late",
+                late_ms,
+                "the clock has jumped ahead, or the node was off: records expire late until it has \
+                 run for a day. If the clock is right, you can discard them instead"
+            );
+        }
+        self.is_late = is_late;
     }
 
     async fn save_clock(&mut self) -> io::Result<()> {
@@ -175,9 +211,14 @@ impl RetentionTask {
     async fn cut(&self, leading: &mut Leading, limits: HistoryLimits) {
         let max_age_ms = limits.now_unix_ms.saturating_sub(limits.expired_unix_ms);
         let step_ms = (max_age_ms / STEPS_PER_MAX_AGE).clamp(STEP_MIN_MS, STEP_MAX_MS);
-        let is_age_due = limits.expired_unix_ms >= leading.expired_unix_ms.saturating_add(step_ms);
-        let age_at_unix_ms = self.clock.wall_unless_behind().filter(|_| is_age_due);
-        let search = Search { limits, age_at_unix_ms };
+        let is_age_due = limits.expired_unix_ms >= leading.expired_unix_ms.saturating_add(step_ms)
+            && !self.clock.is_wall_behind();
+        let now_unix_ms = if self.clock.is_wall_behind() {
+            u64::MAX
+        } else {
+            self.clock.wall_unix_ms().max(limits.now_unix_ms)
+        };
+        let search = Search { limits, now_unix_ms, is_age_due };
         let raft = self.consensus.raft.clone();
         let find = move || find_retention(&raft.view().blocking(), raft.storage(), &search);
         let tasks = &self.consensus.raft.context().tasks;
@@ -188,7 +229,7 @@ impl RetentionTask {
             }
             leading.proposed = retention.cutoff.index;
         }
-        if age_at_unix_ms.is_some() {
+        if is_age_due {
             leading.expired_unix_ms = limits.expired_unix_ms;
         }
     }
@@ -222,23 +263,32 @@ fn read_clocks(consensus: &Consensus) -> Reading {
 
 /// The retention that removes more, if a limit is reached. Blocks.
 fn find_retention(view: &StateView, storage: &Storage, search: &Search) -> Option<Retention> {
-    let size = cutoff_for_size(view, storage, search.limits).map(|it| (it, HistoryLimit::Size));
+    let size = cutoff_for_size(view, storage, search).map(|it| (it, HistoryLimit::Size));
     let age = cutoff_for_age(view, search).map(|it| (it, HistoryLimit::Age));
     let (cutoff, limit) = size.into_iter().chain(age).max_by_key(|(cutoff, _)| cutoff.index)?;
     (cutoff.index > view.cutoff().index).then(|| view.retention(cutoff, limit))
 }
 
-fn cutoff_for_size(view: &StateView, storage: &Storage, limits: HistoryLimits) -> Option<Cutoff> {
+fn cutoff_for_size(view: &StateView, storage: &Storage, search: &Search) -> Option<Cutoff> {
+    let limits = search.limits;
     let recent_unix_ms = limits.now_unix_ms.saturating_sub(LARGEST_RECORD_GRACE_MS);
-    let cutoff = storage.cutoff_for_size(limits.max_bytes, recent_unix_ms)?;
+    let future_unix_ms = search.now_unix_ms.saturating_add(CLOCK_SKEW_MAX_MS);
+    let mut cutoff =
+        storage.cutoff_for_size(limits.max_bytes, &(recent_unix_ms..future_unix_ms))?;
+    let earlier_unix_ms = view.cutoff().unix_ms;
+    if earlier_unix_ms < future_unix_ms {
+        cutoff.unix_ms = cutoff.unix_ms.max(earlier_unix_ms);
+    }
     let newest = view.next_index().previous()?..view.next_index();
     (!view.has_only_retention(newest)).then_some(cutoff)
 }
 
 fn cutoff_for_age(view: &StateView, search: &Search) -> Option<Cutoff> {
+    if !search.is_age_due {
+        return None;
+    }
     let unix_ms = search.limits.expired_unix_ms;
-    let now_unix_ms = search.age_at_unix_ms?.max(search.limits.now_unix_ms);
     // A damaged table is reported elsewhere. It goes when all its records have expired.
-    let index = view.expired_end(unix_ms, now_unix_ms).ok()??;
+    let index = view.expired_end(unix_ms, search.now_unix_ms).ok()??;
     Some(Cutoff { index, unix_ms })
 }

@@ -8,7 +8,7 @@ use crate::api::common::error::ApiError;
 use crate::api::common::read;
 use crate::api::http::extract::{Context, WriteRequest};
 use crate::api::http::params::{self, Param, ParamKind};
-use crate::store::Consistency;
+use crate::store::{BlockedApply, Consistency};
 
 /// Parameters of `DELETE /v1/log`.
 pub(crate) const DISCARD_PARAMS: &[Param] = &[
@@ -34,6 +34,10 @@ pub(crate) async fn discard(mut write: WriteRequest) -> Result<Response, ApiErro
     let Context { app, access, budget, deadline, .. } = &write.context;
     // On a full disk, applying may wait for this discard, and so would the barrier.
     if until >= app.store.next_index() {
+        if let Some(BlockedApply::Flush(next)) = app.store.blocked_apply() {
+            let expected = format!("must be below {next}, while that entry waits for disk space");
+            return Err(params::bad_parameter("until", expected));
+        }
         read::barrier(app, access, Consistency::Linearizable, *deadline).await?;
     }
     let cutoff = app.store.cutoff_after(budget, *deadline, until).await?;
