@@ -5,7 +5,7 @@ use std::fs;
 
 use crate::fixtures::upgrades::checksums;
 use crate::support;
-use support::cluster::{Cluster, Node, SLOW_ELECTIONS};
+use support::cluster::{Cluster, Node, SLOW_ELECTIONS, random_bytes};
 use support::http::{get, post, put};
 use support::load::WriteLoad;
 use support::process::command;
@@ -90,7 +90,7 @@ fn an_upgrade_keeps_all_records_on_nodes_whose_checkpoints_differ() {
     let before = cluster.nodes[0].read_log(0);
     cluster.nodes.iter_mut().for_each(|node| assert_eq!(node.stop(), 0));
 
-    cluster.nodes.iter_mut().for_each(Node::start);
+    cluster.nodes.iter_mut().for_each(|node| node.start_with_wrapper(&[]));
     cluster.wait_until_ready();
     cluster.wait_all_caught_up();
     for node in cluster.running() {
@@ -106,7 +106,7 @@ fn an_upgrade_keeps_all_records_on_nodes_whose_checkpoints_differ() {
     }
     cluster.wait_until_ready();
     eventually("all nodes have the same, shorter history", WAIT_TIMEOUT, || {
-        cluster.nodes[0].send(&put("/v1/kv/k", "")).expect_status(200);
+        cluster.nodes[0].send(&put("/v1/kv/k", random_bytes(1000))).expect_status(200);
         let logs: Vec<_> = cluster.running().map(Node::read_retained_log).collect();
         (logs[0][0]["index"] != 0 && logs.iter().all(|log| log[0] == logs[0][0])).then_some(())
     });
