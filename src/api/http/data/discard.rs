@@ -1,14 +1,14 @@
 //! `DELETE /v1/log`: discards the older records on all nodes.
 
 use axum::response::{IntoResponse, Response};
-use bitacora_state::command::Command;
+use bitacora_state::command::{Command, Cutoff};
 use bitacora_types::Index;
 
 use crate::api::common::error::ApiError;
 use crate::api::common::read;
 use crate::api::http::extract::{Context, WriteRequest};
 use crate::api::http::params::{self, Param, ParamKind};
-use crate::store::{BlockedApply, Consistency};
+use crate::store::{BlockedApply, Consistency, StoreError};
 
 /// Parameters of `DELETE /v1/log`.
 pub(crate) const DISCARD_PARAMS: &[Param] = &[
@@ -31,15 +31,20 @@ pub(crate) async fn discard(mut write: WriteRequest) -> Result<Response, ApiErro
     let until = until.ok_or_else(|| {
         params::bad_parameter("until", "must be the index of the last record to discard")
     })?;
-    let Context { app, access, budget, deadline, .. } = &write.context;
-    // On a full disk, applying may wait for this discard, and so would the barrier.
-    if until >= app.store.next_index() {
-        if let Some(BlockedApply::Flush(next)) = app.store.blocked_apply() {
-            let expected = format!("must be below {next}, while that entry waits for disk space");
-            return Err(params::bad_parameter("until", expected));
+    let cutoff = cutoff_after(&write.context, until).await?;
+    Ok(write.submit(Command::Discard(cutoff)).await?.into_response())
+}
+
+async fn cutoff_after(context: &Context, last: Index) -> Result<Cutoff, StoreError> {
+    let Context { app, access, budget, deadline, .. } = context;
+    // On a full disk, applying may wait for this discard, and so would a barrier.
+    if last >= app.store.next_index() {
+        if let Some(BlockedApply::Flush(_)) = app.store.blocked_apply() {
+            let is_committed = Some(last) <= app.store.status().committed;
+            let cutoff = is_committed.then(|| Cutoff { index: last.next(), unix_ms: 0 });
+            return cutoff.ok_or(StoreError::RecordNotFound(last));
         }
         read::barrier(app, access, Consistency::Linearizable, *deadline).await?;
     }
-    let cutoff = app.store.cutoff_after(budget, *deadline, until).await?;
-    Ok(write.submit(Command::Discard(cutoff)).await?.into_response())
+    app.store.cutoff_after(budget, *deadline, last).await
 }
