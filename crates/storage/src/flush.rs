@@ -3,6 +3,7 @@
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bitacora_os::{disk, lock};
 use bitacora_state::snapshot::{Form, encoded_len};
@@ -19,11 +20,33 @@ use crate::table::{Table, TableWriter};
 /// A flush that only frees memory leaves room for this many more of its size: applying continues
 /// until twice as much is unflushed, and the checkpoint grows meanwhile.
 const HEADROOM_FLUSHES: u64 = 3;
+/// The free space does not show all that may have changed, such as a quota.
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     FreeMemory,
     Checkpoint,
+}
+
+/// An attempt to flush. One that does not fit fills the disk for a moment, so it is repeated
+/// at once only if something has changed.
+#[derive(Clone, Copy)]
+pub(crate) struct Attempt {
+    end: Frontier,
+    cutoff: Index,
+    free_bytes: u64,
+    /// Monotonic time.
+    at: Duration,
+}
+
+impl Attempt {
+    fn is_as_good_as(self, next: Self) -> bool {
+        self.end == next.end
+            && self.cutoff == next.cutoff
+            && self.free_bytes >= next.free_bytes
+            && next.at < self.at + RETRY_PAUSE
+    }
 }
 
 impl Storage {
@@ -65,10 +88,24 @@ impl Storage {
         // The history has no gaps, so a flush omits records only after all tables are pruned.
         let cutoff = if version.tables.history.is_empty() { self.cutoff() } else { start.index };
         let kept_free_bytes = self.check_space(view, purpose, end.index <= cutoff)?;
-        let new_values = self.write_values(view, start.value_id..end.value_id)?;
-        let all_values = [version.tables.values.as_slice(), &new_values].concat();
-        let (history, replaced) = self.write_history(view, start, cutoff, &all_values)?.unzip();
-        self.require_free(kept_free_bytes)?;
+        let attempt =
+            Attempt { end, cutoff, free_bytes: self.dir.free_bytes(), at: self.clock.monotonic() };
+        if let Some(failed) =
+            lock(&self.current).failed_flush.filter(|it| it.is_as_good_as(attempt))
+        {
+            return Err(disk::no_space_error(failed.free_bytes + 1, attempt.free_bytes));
+        }
+        let write = || {
+            let new_values = self.write_values(view, start.value_id..end.value_id)?;
+            let all_values = [version.tables.values.as_slice(), &new_values].concat();
+            let history = self.write_history(view, start, cutoff, &all_values)?;
+            self.require_free(kept_free_bytes).map(|()| (new_values, history))
+        };
+        let written = write();
+        let is_full = written.as_ref().is_err_and(disk::is_full);
+        lock(&self.current).failed_flush = is_full.then_some(attempt);
+        let (new_values, history) = written?;
+        let (history, replaced) = history.unzip();
         self.update_cache(view, start, &replaced.unwrap_or_default());
         self.edit(|tables| {
             tables.values.extend(new_values);

@@ -79,6 +79,8 @@ pub struct Storage {
 struct Current {
     version: Arc<Version>,
     durable: Option<Arc<Snapshot>>,
+    /// The last flush, if it did not fit.
+    failed_flush: Option<flush::Attempt>,
     /// See the module `reuse`.
     reusable: Option<TableSet>,
     /// The state of the next checkpoint, until it is flushed.
@@ -125,6 +127,7 @@ impl Storage {
             version,
             durable,
             reusable,
+            failed_flush: None,
             cut: None,
             wanted: None,
             cutoff: Index::default(),
