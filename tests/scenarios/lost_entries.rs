@@ -353,8 +353,9 @@ fn a_node_with_a_missing_or_corrupt_log_or_snapshot_rejoins() {
         match lost {
             "log" => fs::remove_dir_all(cluster.nodes[victim].data_dir.join("log")).unwrap(),
             "snapshot" => {
-                let newest = fs::read_dir(&snapshots).unwrap().map(|file| file.unwrap().path());
-                fs::write(newest.max().unwrap(), "not a snapshot").unwrap();
+                for manifest in ["manifest", "manifest.copy"] {
+                    fs::write(snapshots.join(manifest), "not a snapshot").unwrap();
+                }
             }
             _ => fs::remove_dir_all(&snapshots).unwrap(),
         }
