@@ -28,7 +28,8 @@ fn check_history_file(file: &Path) -> Output {
 #[track_caller]
 fn expect_exit(output: &Output, code: i32) -> (String, String) {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    let out = text(&output.stdout);
+    let err = text(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{out}{err}");
     (out, err)
 }

@@ -105,7 +105,8 @@ impl Collector {
 
     fn search(&mut self, durable: &TableSet, table_bytes: u64) {
         let (needed, unknown_end) = self.needed_ids(durable);
-        let (mut all, mut open) = (Vec::new(), Rewrite::default());
+        let mut all = Vec::new();
+        let mut open = Rewrite::default();
         for table in durable.values.iter().filter(|table| table.meta.start >= unknown_end) {
             let next = Rewrite::of(table, &needed, self.share)
                 .filter(|it| it.has_garbage || it.raw_bytes < table_bytes / 4);
@@ -122,14 +123,17 @@ impl Collector {
         all.push(open);
         all.retain(|it| it.has_garbage || it.tables.len() >= SMALL_TABLES_MAX);
         all.sort_by_key(|it| std::cmp::Reverse(it.file_bytes));
-        (self.needed, self.rewrites, self.has_changed) = (needed, all, false);
+        self.needed = needed;
+        self.rewrites = all;
+        self.has_changed = false;
     }
 }
 
 impl Rewrite {
     /// `None` for a table that must be repaired first.
     fn of(table: &Arc<Table>, needed: &RoaringTreemap, share: GarbageShare) -> Option<Self> {
-        let (meta, bytes) = (&table.meta, table.meta.file.bytes);
+        let meta = &table.meta;
+        let bytes = meta.file.bytes;
         let garbage = match needed.range_cardinality(meta.span()) {
             0 => bytes,
             _ if table.is_damaged() => return None,
@@ -174,7 +178,8 @@ impl Storage {
         let Some((first, last)) = rewrite.tables.first().zip(rewrite.tables.last()) else {
             return Ok(());
         };
-        let (span, mut new) = (first.meta.start..last.meta.end, None);
+        let span = first.meta.start..last.meta.end;
+        let mut new = None;
         if writer.needed.range_cardinality(span.clone()) > 0 {
             let mut out = TableWriter::create(&self.dir, FileKind::Values, rewrite.file_bytes)?;
             for record in rewrite.tables.iter().flat_map(|table| table.numbered(table.meta.start)) {

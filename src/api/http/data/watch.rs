@@ -154,8 +154,11 @@ impl Feed for WatchFeed {
             view: View::Watch,
         };
         let with_prev = self.with_prev;
-        let to_item = move |change: KeyChange| {
-            HistoryItem::Change(KeyChange { before: change.before.filter(|_| with_prev), ..change })
+        let to_item = move |mut change: KeyChange| {
+            if !with_prev {
+                change.before = None;
+            }
+            HistoryItem::Change(change)
         };
         if let Some(index) = page.large {
             let keys = self.keys.clone();
