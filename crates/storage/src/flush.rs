@@ -16,6 +16,7 @@ use crate::Storage;
 use crate::directory::FileKind;
 use crate::records::{HistoryStart, HistoryWriter, add_value};
 use crate::table::{Table, TableWriter};
+use crate::version::TableSet;
 
 /// A flush that only frees memory leaves room for this many more of its size: applying continues
 /// until twice as much is unflushed, and the checkpoint grows meanwhile.
@@ -95,16 +96,26 @@ impl Storage {
         {
             return Err(disk::no_space_error(failed.free_bytes + 1, attempt.free_bytes));
         }
-        let write = || {
-            let new_values = self.write_values(view, start.value_id..end.value_id)?;
-            let all_values = [version.tables.values.as_slice(), &new_values].concat();
-            let history = self.write_history(view, start, cutoff, &all_values)?;
-            self.require_free(kept_free_bytes).map(|()| (new_values, history))
-        };
-        let written = write();
-        let is_full = written.as_ref().is_err_and(disk::is_full);
+        let added = self.add_tables(view, &version.tables, cutoff, kept_free_bytes);
+        let is_full = added.as_ref().is_err_and(disk::is_full);
         lock(&self.current).failed_flush = is_full.then_some(attempt);
-        let (new_values, history) = written?;
+        added
+    }
+
+    /// Writes the tables that follow `old`, and adds them if `kept_free_bytes` are still free.
+    fn add_tables(
+        &self,
+        view: &StateView,
+        old: &TableSet,
+        cutoff: Index,
+        kept_free_bytes: u64,
+    ) -> io::Result<()> {
+        let start = old.end;
+        let end = view.frontier();
+        let new_values = self.write_values(view, start.value_id..end.value_id)?;
+        let all_values = [old.values.as_slice(), &new_values].concat();
+        let history = self.write_history(view, start, cutoff, &all_values)?;
+        self.require_free(kept_free_bytes)?;
         let (history, replaced) = history.unzip();
         self.update_cache(view, start, &replaced.unwrap_or_default());
         self.edit(|tables| {
