@@ -10,6 +10,7 @@ use std::time::Duration;
 use bitacora_admission::Exhausted;
 pub use bitacora_api::Outcome as WriteOutcome;
 use bitacora_consensus::error::ProposeError;
+use bitacora_consensus::followers::ClockSkew;
 use bitacora_os::clock::rfc3339;
 use bitacora_state::ReadError;
 use bitacora_state::command::Denied;
@@ -278,6 +279,11 @@ pub enum StoreError {
     )]
     AmbiguousTime { first: Index, last: Index },
     #[error(
+        "{0}, so an age has no certain index. Give a time or an index instead, which bitacora log \
+         shows. To find the wrong clock, run bitacora doctor"
+    )]
+    AmbiguousAge(ClockSkew),
+    #[error(
         "{0}. The node repairs it if another member has it: try again, or ask another node. \
          Otherwise overwrite or delete the key, and run bitacora doctor"
     )]
@@ -399,7 +405,9 @@ impl StoreError {
             Self::LockHeld { .. } => (ErrorCode::LockHeld, NotApplied, None),
             Self::RecordNotFound(_) => (ErrorCode::RecordNotFound, NotApplied, None),
             Self::Undo(..) => (ErrorCode::UndoRefused, NotApplied, None),
-            Self::AmbiguousTime { .. } => (ErrorCode::AmbiguousTime, NotApplied, None),
+            Self::AmbiguousTime { .. } | Self::AmbiguousAge(_) => {
+                (ErrorCode::AmbiguousTime, NotApplied, None)
+            }
             Self::Compacted { .. } => (ErrorCode::Compacted, NotApplied, None),
             Self::ReadTimeout { .. } | Self::Behind { .. } => {
                 (ErrorCode::Timeout, NotApplied, None)

@@ -11,7 +11,7 @@ use bitacora_state::{
     ChangePage, HistoryItem, KeyChange, Load, Owner, RangeItem, ReadError, RecordPage, RecordScan,
     StateView, borrowed,
 };
-use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, WriteId};
+use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, WriteId, whole_ms};
 use futures_util::{Stream, stream};
 use tokio::sync::watch;
 use tokio::time::error::Elapsed;
@@ -264,6 +264,17 @@ impl Store {
         let view = self.view();
         let value = page(&view, view.range_at(at, &query.keys)?, query)?;
         Ok(ReadOutput { value, index: Some(at), staleness: None })
+    }
+
+    /// The time that was this long ago, in milliseconds since 1970.
+    ///
+    /// # Errors
+    /// [`StoreError::AmbiguousAge`] if this node's clock or the leader's is wrong.
+    pub fn unix_ms_ago(&self, age: Duration) -> Result<u64, StoreError> {
+        match self.inner.consensus.disks.clock_skew() {
+            Some(skew) => Err(StoreError::AmbiguousAge(skew)),
+            None => Ok(self.wall_unix_ms().saturating_sub(whole_ms(age))),
+        }
     }
 
     /// An index at which the keys were as at this time. Call [`Store::read_barrier`] first.

@@ -19,7 +19,7 @@ use bitacora_tasks::{OnError, Tasks};
 use bitacora_types::{Index, LeaseId, TokenId, TokenName, whole_ms};
 use tokio::time::Instant;
 
-use super::{Member, Role, Store, StoreError};
+use super::{Role, Store, StoreError};
 
 /// How often the leader checks for tokens that have expired.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -165,21 +165,12 @@ impl Store {
     /// The time that the clocks of a majority of the voters have reached, in milliseconds since
     /// 1970. Only a leader knows the other clocks; another node has only its own.
     fn quorum_wall_unix_ms(&self) -> u64 {
-        let (status, me) = (self.status(), self.identity().node);
+        let status = self.status();
         if status.role != Role::Leader {
             return self.wall_unix_ms();
         }
-        let now_ms = whole_ms(self.monotonic_now());
-        let followers = self.inner.consensus.raft.followers();
         // A clock that is not known has reached nothing.
-        let reported = |voter| {
-            followers.clock_origin_unix_ms(voter).map_or(0, |clock| clock.saturating_add(now_ms))
-        };
-        let clock = |voter: &Arc<Member>| {
-            if voter.node == me { self.wall_unix_ms() } else { reported(voter.node) }
-        };
-        let voters = status.members.iter().filter(|member| member.is_voter);
-        let mut reached: Vec<u64> = voters.map(clock).collect();
+        let mut reached = self.inner.consensus.disks.voter_clocks(&status);
         reached.sort_unstable_by(|one, other| other.cmp(one));
         reached.get(status.quorum.saturating_sub(1)).copied().unwrap_or_default()
     }

@@ -22,6 +22,7 @@ compile_error!("the simulator needs tokio's seeded scheduler: run it with `just 
 
 mod bank;
 mod client;
+mod clocks;
 mod counter;
 mod credentials;
 mod disk_faults;
@@ -69,7 +70,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 59] = [
+const REQUIRED_COUNTERS: [&str; 60] = [
+    "ages",
     "logbooks_compared",
     "retentions_by_size",
     "retentions_by_age",

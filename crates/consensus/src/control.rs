@@ -14,7 +14,7 @@ use bitacora_types::{NodeName, NodeUrl};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::followers::{DiskSpace, HistoryLimits};
+use super::followers::{DiskSpace, HistoryLimits, LeaderClock};
 use super::identity::MemberRecord;
 
 /// Timeout of a request.
@@ -59,6 +59,8 @@ pub(crate) enum ControlRequest {
         cluster_id: String,
         #[serde(default)]
         cutoff: u64,
+        #[serde(default)]
+        clock: Option<LeaderClock>,
     },
     /// From a new leader: if you led in this term, what was left of the leases from this id on?
     RemainingLeases { cluster_id: String, term: u64, from: u64 },

@@ -243,6 +243,7 @@ impl From<StoreError> for ApiError {
             | StoreError::StateFull { .. }
             | StoreError::LockHeld { .. }
             | StoreError::AmbiguousTime { .. }
+            | StoreError::AmbiguousAge(_)
             | StoreError::Internal { .. } => api,
         }
     }

@@ -9,6 +9,7 @@
 //!   refuses writes that do not fit into its existing log files. If these files were full, it could
 //!   not even store a vote.
 
+mod clocks;
 mod maintenance;
 mod tracker;
 
@@ -28,9 +29,10 @@ use tokio::time::Instant;
 
 pub use self::tracker::WriteCapacity;
 
+use self::clocks::PolledClock;
 use self::tracker::{SpaceTracker, quorum_space};
 use super::control::{ControlRequest, ControlResponse, send_control_request};
-use super::followers::{DiskSpace, HistoryLimits, SpaceLevel};
+use super::followers::{DiskSpace, HistoryLimits, LeaderClock, SpaceLevel};
 use super::raft::error::StartError;
 use super::raft::{BlockedApply, Entry, Raft, is_write};
 use super::status::Role;
@@ -56,6 +58,7 @@ pub struct DiskSpaceMonitor {
     space: Arc<SpaceTracker>,
     /// What this node reports to its leader.
     history_limits: Arc<Mutex<Option<HistoryLimits>>>,
+    polled_clock: Arc<Mutex<Option<PolledClock>>>,
 }
 
 impl DiskSpaceMonitor {
@@ -63,7 +66,12 @@ impl DiskSpaceMonitor {
         let context = raft.context();
         let space =
             SpaceTracker::new(context.os.disk.clone(), data_dir, log, context.health.clone());
-        Self { raft, space: Arc::new(space), history_limits: Arc::default() }
+        Self {
+            raft,
+            space: Arc::new(space),
+            history_limits: Arc::default(),
+            polled_clock: Arc::default(),
+        }
     }
 
     /// The space on this node's disk.
@@ -81,7 +89,14 @@ impl DiskSpaceMonitor {
     }
 
     /// Responds to a leader that knows this committed cutoff.
-    pub(crate) fn handle_poll(&self, cutoff: Index, base: ControlResponse) -> ControlResponse {
+    pub(crate) fn handle_poll(
+        &self,
+        cutoff: Index,
+        clock: Option<LeaderClock>,
+        base: ControlResponse,
+    ) -> ControlResponse {
+        let received = self.raft.context().os.clock.monotonic();
+        *lock(&self.polled_clock) = clock.map(|clock| PolledClock { clock, received });
         let space = self.local_space();
         // This node may have no space for the entries up to the one that has set the cutoff.
         if space.level != SpaceLevel::Enough || self.is_apply_waiting_for_space() {
@@ -286,7 +301,8 @@ impl DiskSpaceMonitor {
         let others: Vec<_> = status.members.iter().filter(|m| m.node != me).cloned().collect();
         let cluster_id = self.raft.context().me.cluster.to_string();
         let cutoff = self.raft.storage().cutoff().get();
-        let request = ControlRequest::DiskSpace { cluster_id, cutoff };
+        let clock = Some(self.leader_clock(&status));
+        let request = ControlRequest::DiskSpace { cluster_id, cutoff, clock };
         let responses = others.iter().map(|other| {
             send_control_request(&*self.raft.context().transport, &other.url, &request)
         });

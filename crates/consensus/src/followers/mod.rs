@@ -4,6 +4,7 @@
 
 mod append_history;
 mod catch_up;
+mod clock;
 mod disk;
 mod history;
 pub(crate) mod links;
@@ -11,6 +12,8 @@ mod member_status;
 mod progress;
 mod vote_history;
 
+pub use self::clock::ClockSkew;
+pub(crate) use self::clock::LeaderClock;
 pub use self::disk::{DiskSpace, SpaceLevel};
 pub(crate) use self::history::HistoryLimits;
 pub(crate) use self::member_status::PROMOTION_LAG_MAX;

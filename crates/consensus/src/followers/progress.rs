@@ -379,7 +379,7 @@ impl ProgressTracker {
 
     /// The wall-clock time of `node` at which this leader's monotonic clock was 0, in Unix
     /// milliseconds. `None`: not reported.
-    pub fn clock_origin_unix_ms(&self, node: RaftId) -> Option<u64> {
+    pub(crate) fn clock_origin_unix_ms(&self, node: RaftId) -> Option<u64> {
         self.table().members.get(&node)?.clock
     }
 

@@ -68,8 +68,8 @@ impl Cluster {
                 let (node, joined_at) = (RaftId::new(raft_id), Index::new(joined_at));
                 self.handle_membership_check(node, joined_at, at, base).await
             }
-            ControlRequest::DiskSpace { cutoff, .. } => {
-                self.inner.disks.handle_poll(Index::new(cutoff), base)
+            ControlRequest::DiskSpace { cutoff, clock, .. } => {
+                self.inner.disks.handle_poll(Index::new(cutoff), clock, base)
             }
             ControlRequest::RemainingLeases { term, from, .. } => {
                 ControlResponse { leases: remaining_leases(&self.inner.raft, term, from), ..base }

@@ -2,7 +2,7 @@
 
 use bitacora_os::clock::{parse_rfc3339, rfc3339};
 use bitacora_state::CLOCK_SKEW_MAX_MS;
-use bitacora_types::{Index, parse_duration, whole_ms};
+use bitacora_types::{Index, parse_duration};
 
 use crate::api::common::error::ApiError;
 use crate::api::http::extract::Context;
@@ -22,8 +22,14 @@ impl Moment {
     /// Takes a parameter.
     pub(super) fn take(context: &mut Context, name: &str) -> Result<Option<Self>, ApiError> {
         let Some(text) = context.params.text(name)? else { return Ok(None) };
-        let moment = Self::parse(&text, context.app.store.wall_unix_ms());
-        moment.map(Some).ok_or_else(|| {
+        if let Ok(index) = text.parse() {
+            return Ok(Some(Self::Index(Index::new(index))));
+        }
+        if let Ok(age) = parse_duration(&text) {
+            let unix_ms = context.app.store.unix_ms_ago(age)?;
+            return Ok(Some(Self::Time(unix_ms, unix_ms)));
+        }
+        Self::parse_time(&text).map(Some).ok_or_else(|| {
             let expected = "an index, an age like 10m, a date like 2026-12-31, or a time like \
                             2026-12-31T23:59:00Z";
             params::bad_parameter(name, format!("must be {expected}, found {text:?}"))
@@ -45,12 +51,10 @@ impl Moment {
         }
     }
 
-    fn parse(text: &str, now_unix_ms: u64) -> Option<Self> {
+    fn parse_time(text: &str) -> Option<Self> {
         let lasting = |length_ms: u64| move |first: u64| Self::Time(first, first + (length_ms - 1));
-        let ago = |age| now_unix_ms.saturating_sub(whole_ms(age));
-        (text.parse().ok().map(|index| Self::Index(Index::new(index))))
-            .or_else(|| parse_duration(text).ok().map(ago).map(lasting(1)))
-            .or_else(|| parse_rfc3339(text).map(lasting(if text.contains('.') { 1 } else { 1000 })))
+        parse_rfc3339(text)
+            .map(lasting(if text.contains('.') { 1 } else { 1000 }))
             .or_else(|| parse_rfc3339(&format!("{text}T00:00:00Z")).map(lasting(DAY_MS)))
     }
 
