@@ -226,7 +226,7 @@ class Feed(Generic[E]):
         self._cluster, self._prefix, self._restarts = cluster, prefix, restarts
         self._next = from_index
         # The part of a line, and of the first state of a watch, that this stream has sent.
-        self._buffer = b""
+        self._buffer = bytearray()
         self._state: list[Item] = []
         self._url, self._delay = "", 0.0
         # Since the last line: how often a node had compacted changes, and when to warn.
@@ -247,7 +247,7 @@ class Feed(Generic[E]):
                 if error.code:  # A node has refused the request, so waiting does not help.
                     raise
                 LOGGER.warning("retrying a watch: %s", error)
-        self._url, self._state, self._buffer = self._cluster.url, [], b""
+        self._url, self._state, self._buffer = self._cluster.url, [], bytearray()
         return Request(
             "GET",
             self._url + self._target(query),
@@ -259,7 +259,10 @@ class Feed(Generic[E]):
 
     def read(self, chunk: bytes) -> Iterator[E]:
         """Parse a chunk of the stream."""
-        *lines, self._buffer = (self._buffer + chunk).split(b"\n")
+        self._buffer += chunk
+        if b"\n" not in chunk:  # A long line would be searched again for each chunk.
+            return
+        *lines, self._buffer = self._buffer.split(b"\n")
         for line in map(json.loads, lines):
             events = self._parse(line)
             if "index" in line:

@@ -538,18 +538,21 @@ impl Download {
     /// The next complete line without its line end; `None` when the response has ended. An
     /// incomplete last line is dropped: the server sends it again when the reader resumes.
     pub async fn next_line(&mut self) -> Result<Option<Bytes>, Error> {
+        let mut searched = 0;
         loop {
-            if let Some(line) = take_line(&mut self.buffer) {
+            if let Some(line) = take_line(&mut self.buffer, searched) {
                 return Ok(Some(line));
             }
+            searched = self.buffer.len();
             let Some(chunk) = self.next_chunk().await? else { return Ok(None) };
             self.buffer.extend_from_slice(&chunk);
         }
     }
 }
 
-fn take_line(buffer: &mut BytesMut) -> Option<Bytes> {
-    let end = buffer.iter().position(|byte| *byte == b'\n')?;
+/// The first `searched` bytes have no line end. Searching them again would take quadratic time.
+fn take_line(buffer: &mut BytesMut, searched: usize) -> Option<Bytes> {
+    let end = searched + buffer.get(searched..)?.iter().position(|byte| *byte == b'\n')?;
     let line = buffer.split_to(end.saturating_add(1)).freeze();
     Some(line.slice(..end))
 }
@@ -782,10 +785,10 @@ mod tests {
     #[test]
     fn partial_line_stays_buffered() {
         let mut buffer = BytesMut::from(&b"{\"a\":1}\n{\"b\""[..]);
-        assert_eq!(take_line(&mut buffer).as_deref(), Some(&b"{\"a\":1}"[..]));
-        assert_eq!(take_line(&mut buffer), None);
+        assert_eq!(take_line(&mut buffer, 0).as_deref(), Some(&b"{\"a\":1}"[..]));
+        assert_eq!(take_line(&mut buffer, 0), None);
         buffer.extend_from_slice(b":2}\n");
-        assert_eq!(take_line(&mut buffer).as_deref(), Some(&b"{\"b\":2}"[..]));
+        assert_eq!(take_line(&mut buffer, 4).as_deref(), Some(&b"{\"b\":2}"[..]));
     }
 
     #[test]
