@@ -244,7 +244,9 @@ function Diff({ change }: { change: Change }) {
     const text = (value = '') => sanitize(value, DIFF_MAX_CHARS).replace(/([^\n])$/, '$1\n');
     const parts = diffLines(text(before), text(after), { timeout: 200 }) ?? [];
     const marked = (mark: string, lines: string) => lines.replace(/.*\n/g, `${mark} $&`);
-    const isTruncated = Math.max(before!.length, after!.length) > DIFF_MAX_CHARS;
+    const isTruncated =
+        Boolean(change.value_bytes ?? change.prev?.value_bytes) ||
+        Math.max(before!.length, after!.length) > DIFF_MAX_CHARS;
     return (
         <>
             <ChangeLine change={change} />
@@ -264,17 +266,27 @@ function Diff({ change }: { change: Change }) {
     );
 }
 
+/** Only the summary, if the record has more changes than the page shows: it may have gigabytes. */
+async function readRecord(index: number, signal: AbortSignal): Promise<LogRecord | null> {
+    const read = async (isSummary: boolean): Promise<LogRecord | null> => {
+        const path = `/v1/log?since=${index}&until=${index}&summary=${isSummary}`;
+        const line = await (await send({ path }, withTimeout(signal))).text();
+        return line ? JSON.parse(line) : null;
+    };
+    const summary = await read(true);
+    return !summary || (summary.omitted ?? 0) > DIFFS_SHOWN ? summary : read(false);
+}
+
 function RecordPage({ index, show }: Props & { index: number }) {
     // Null if the node does not show it.
     const [row, setRow] = useState<Row | null>();
     const [undoneAt, setUndoneAt] = useState<number>();
     const action = useAction();
     const poll = async (signal: AbortSignal, onSuccess: () => void) => {
-        const path = `/v1/log?since=${index}&until=${index}`;
-        const line = await (await send({ path }, withTimeout(signal))).text();
-        setRow(line ? toRow(JSON.parse(line), DIFFS_SHOWN) : null);
+        const record = await readRecord(index, signal);
+        setRow(record && toRow(record, DIFFS_SHOWN));
         onSuccess();
-        if (line) await new Promise((resolve) => signal.addEventListener('abort', resolve));
+        if (record) await new Promise((resolve) => signal.addEventListener('abort', resolve));
     };
     const problem = usePolling(poll, POLL_INTERVAL_MS, []);
     const undo = async () => {

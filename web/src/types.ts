@@ -80,6 +80,8 @@ export interface Pair {
 
 export interface Item extends Pair {
     content_type?: string;
+    /** In a summary: the length of a value that is truncated. */
+    value_bytes?: number;
     /** In the log: the node cannot read the value. */
     damaged?: boolean;
     lease?: string;
