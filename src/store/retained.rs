@@ -1,7 +1,7 @@
 //! Measures the memory that a view keeps: the index entries that writes have replaced since.
 
 use bitacora_state::command::txn::KeyRange;
-use bitacora_state::{HistoryItem, KeyChange, ReadError};
+use bitacora_state::{KeyChange, ReadError};
 use bitacora_types::Index;
 
 use super::Store;
@@ -45,19 +45,8 @@ impl RetainedValues {
         page.changes.iter().for_each(|change| self.count(change));
         self.next = page.next;
         let Some(large) = page.large else { return Ok(()) };
-        let mut from = None;
-        loop {
-            let piece = self.store.view().record_piece(large, from, |_| true)?;
-            piece
-                .items
-                .iter()
-                .filter_map(HistoryItem::as_change)
-                .for_each(|change| self.count(change));
-            from = piece.next;
-            if from.is_none() {
-                return Ok(());
-            }
-        }
+        let view = self.store.view();
+        view.record_changes(large).try_for_each(|change| change.map(|change| self.count(&change)))
     }
 
     fn count(&mut self, change: &KeyChange) {

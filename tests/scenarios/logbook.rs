@@ -191,7 +191,12 @@ fn the_journal_has_the_writes_that_were_discarded_at_once() {
 #[test]
 fn a_large_record_has_a_summary_and_each_reader_gets_all_its_changes() {
     const KEYS: usize = 600;
-    let mut cluster = Cluster::start(1, &["--snapshot-entries=1"]);
+    let dir = tempfile::tempdir().unwrap();
+    let journal = dir.path().join("journal");
+    let mut cluster = Cluster::unstarted(1, &["--snapshot-entries=1"]);
+    cluster.set_environment(&[("ARCHIVO_LOG", journal.to_str().unwrap())]);
+    cluster.nodes[0].start();
+    cluster.wait_until_ready();
     let key = |number: usize| format!("{:x<3900}", format!("jobs/{number:04}"));
     for numbers in [0..KEYS / 3, KEYS / 3..2 * KEYS / 3, 2 * KEYS / 3..KEYS] {
         let pairs: Json = numbers.map(|number| (key(number), "é".repeat(200))).collect();
@@ -239,6 +244,11 @@ fn a_large_record_has_a_summary_and_each_reader_gets_all_its_changes() {
         }
     };
     check(&cluster.nodes[0]);
+    let line: Json = eventually("the journal has it", WAIT_TIMEOUT, || {
+        let text = std::fs::read_to_string(&journal).ok()?;
+        serde_json::from_str(text.lines().nth(3)?).ok()
+    });
+    assert!(line["index"] == index && line["deleted"] == json!(all_keys));
     // Afterwards the record is only in a table.
     eventually("a checkpoint has it", WAIT_TIMEOUT, || {
         (cluster.nodes[0].metric("bitacora_raft_snapshot_index", "") >= index as f64).then_some(())

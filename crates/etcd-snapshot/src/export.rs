@@ -3,8 +3,8 @@
 use std::io::{self, Write};
 
 use aws_lc_rs::digest;
-use bitacora_state::StateView;
 use bitacora_state::command::txn::KeyRange;
+use bitacora_state::{KeyChange, ReadError, StateView};
 use bitacora_types::{Index, IndexEntry, Key, LeaseId};
 use prost::Message;
 
@@ -23,16 +23,21 @@ pub struct Export {
     deleted: Vec<Key>,
 }
 
+fn deleted_keys(view: &StateView, revision: Index) -> Result<Vec<Key>, ReadError> {
+    let page = view.change_page(revision, &KeyRange::all(), 0, 0)?;
+    let large = page.large.into_iter().flat_map(|index| view.record_changes(index));
+    let changes = page.changes.into_iter().map(Ok).chain(large);
+    let deleted = |change: KeyChange| change.after.is_none().then_some(change.key);
+    changes.filter_map(|change| change.map(deleted).transpose()).collect()
+}
+
 impl Export {
     /// Takes time for each change of the newest revision. Blocks.
     pub fn new(view: StateView) -> Self {
         let view = view.blocking();
         let newest = view.revision().max(Index::new(1));
-        let (revision, deleted) = match view.changes(newest, &KeyRange::all(), 0, 0) {
-            Ok((changes, _)) => {
-                let deletions = changes.into_iter().filter(|change| change.after.is_none());
-                (newest, deletions.map(|change| change.key).collect())
-            }
+        let (revision, deleted) = match deleted_keys(&view, newest) {
+            Ok(deleted) => (newest, deleted),
             Err(_) => (newest.next(), Vec::new()),
         };
         Self { view: view.without_history(), revision, deleted }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use bitacora_types::Index;
 use itertools::{Either, Itertools};
 
-use crate::changes::Sequence;
+use crate::changes::{KeyChange, Sequence};
 use crate::command::txn::KeyRange;
 use crate::kv::StateView;
 use crate::record::HistoryItem;
@@ -24,8 +24,8 @@ const PAGE_MAX_BYTES: usize = 256 << 10;
 const ITEM_BYTES: usize = 64;
 /// A record is large if the selected items take more memory, without large values.
 pub(crate) const LARGE_RECORD_BYTES: usize = if cfg!(test) { 1000 } else { 1 << 20 };
-/// A piece of a record ends after scanning items with this much memory.
-const PIECE_BYTES: usize = LARGE_RECORD_BYTES / 4;
+/// A piece of a record ends after scanning items with this much memory. It is about one chunk of a response.
+const PIECE_BYTES: usize = LARGE_RECORD_BYTES / 16;
 /// A summary has this many items of each record.
 const SUMMARY_ITEMS: usize = 5;
 
@@ -197,6 +197,18 @@ impl StateView {
         Ok(piece)
     }
 
+    /// The changes of the applied record `index`, read one [piece](Self::record_piece) at a time.
+    pub fn record_changes(
+        &self,
+        index: Index,
+    ) -> impl Iterator<Item = Result<KeyChange, ReadError>> {
+        let read = move |from| self.record_piece(index, from, |_| true);
+        let pieces = std::iter::successors(Some(read(None)), move |last| {
+            Some(read(Some(last.as_ref().ok()?.next?)))
+        });
+        pieces.map_ok(|piece| piece.items).flatten_ok().filter_map_ok(HistoryItem::into_change)
+    }
+
     /// The wall clock in the record `index`, in milliseconds since 1970. `None` if it is not applied.
     pub fn record_unix_ms(&self, index: Index) -> Result<Option<u64>, ReadError> {
         if index >= self.next_index() {
@@ -306,6 +318,7 @@ mod tests {
         let pieces = std::iter::successors(Some(read(None)), |last| Some(read(Some(last.next?))));
         let pieces: Vec<_> = pieces.map(|piece| piece.items).collect();
         assert!(pieces.len() > 3);
+        assert_eq!(view.record_changes(large).flatten().count(), 30);
         assert_eq!(pieces.concat(), page(&view, 1..2, false, Detail::Whole).items);
     }
 

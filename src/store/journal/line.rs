@@ -16,16 +16,43 @@ use crate::store::valid_json::ValidJson;
 
 /// What one entry has changed.
 #[derive(Default, Serialize)]
-struct WriteLine<'a> {
+pub(super) struct WriteLine {
     index: u64,
     time: String,
     #[serde(serialize_with = "serialize_in_order")]
-    data: Vec<(&'a str, Box<RawValue>)>,
+    data: Vec<(String, Box<RawValue>)>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    deleted: Vec<&'a str>,
+    deleted: Vec<String>,
     /// The pairs whose key or value is not UTF-8. `None` is a deleted key.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     data_base64: BTreeMap<String, Option<String>>,
+}
+
+impl WriteLine {
+    /// Adds further changes of its entry.
+    pub(super) fn extend(&mut self, changes: &[KeyChange<KeyEntry>]) {
+        if let Some(first) = changes.first().filter(|_| self.time.is_empty()) {
+            self.index = first.index.get();
+            self.time = rfc3339(first.header.wall_unix_ms);
+        }
+        for KeyChange { key, after, .. } in changes {
+            let value = after.as_ref().map(KeyEntry::value);
+            match (str::from_utf8(key.as_bytes()), value.map(to_json)) {
+                (Ok(key), None) => self.deleted.push(key.to_owned()),
+                (Ok(key), Some(Some(json))) => self.data.push((key.to_owned(), json)),
+                _ => {
+                    let value = value.map(|it| BASE64.encode(it.as_bytes()));
+                    self.data_base64.insert(BASE64.encode(key.as_bytes()), value);
+                }
+            }
+        }
+    }
+
+    pub(super) fn append_to(self, text: &mut Vec<u8>) -> io::Result<()> {
+        serde_json::to_writer(&mut *text, &self)?;
+        text.push(b'\n');
+        Ok(())
+    }
 }
 
 #[derive(Serialize)]
@@ -45,22 +72,9 @@ struct Skipped {
 pub(super) fn encode_writes(changes: &[KeyChange<KeyEntry>]) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     for entry_changes in changes.chunk_by(|one, next| one.index == next.index) {
-        let Some(first) = entry_changes.first() else { continue };
-        let (index, time) = (first.index.get(), rfc3339(first.header.wall_unix_ms));
-        let mut line = WriteLine { index, time, ..WriteLine::default() };
-        for KeyChange { key, after, .. } in entry_changes {
-            let (key, value) = (key.as_bytes(), after.as_ref().map(KeyEntry::value));
-            match (str::from_utf8(key), value.map(to_json)) {
-                (Ok(key), None) => line.deleted.push(key),
-                (Ok(key), Some(Some(json))) => line.data.push((key, json)),
-                _ => {
-                    let value = value.map(|it| BASE64.encode(it.as_bytes()));
-                    line.data_base64.insert(BASE64.encode(key), value);
-                }
-            }
-        }
-        serde_json::to_writer(&mut text, &line)?;
-        text.push(b'\n');
+        let mut line = WriteLine::default();
+        line.extend(entry_changes);
+        line.append_to(&mut text)?;
     }
     Ok(text)
 }
@@ -77,7 +91,7 @@ fn to_json(value: &Value) -> Option<Box<RawValue>> {
 }
 
 fn serialize_in_order<S: Serializer>(
-    pairs: &[(&str, Box<RawValue>)],
+    pairs: &[(String, Box<RawValue>)],
     out: S,
 ) -> Result<S::Ok, S::Error> {
     out.collect_map(pairs.iter().map(|(key, value)| (key, value)))

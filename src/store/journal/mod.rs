@@ -21,8 +21,9 @@ use std::time::Duration;
 
 use bitacora_os::disk::Disk;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_state::{Load, ReadError, StateView};
+use bitacora_state::{ChangePage, KeyChange, Load, ReadError, StateView};
 use bitacora_tasks::{OnError, TaskFailure, Tasks};
+use bitacora_types::{Index, KeyEntry};
 
 use self::file::{JournalFile, Owner};
 use super::Store;
@@ -106,14 +107,12 @@ impl Journal {
         };
         while file.next_index() < view.next_index() {
             let from = file.next_index();
-            match view.changes(from, &KeyRange::all(), BATCH_CHANGES, BATCH_BYTES) {
-                Ok((mut changes, next)) => {
-                    // A line has no former values.
-                    for change in &mut changes {
-                        change.before = None;
-                    }
-                    let changes = changes.load(view.values()).map_err(io::Error::other)?;
-                    file.append(&line::encode_writes(&changes)?, next)?;
+            match view.change_page(from, &KeyRange::all(), BATCH_CHANGES, BATCH_BYTES) {
+                Ok(ChangePage { large: Some(index), next, .. }) => {
+                    file.append(&encode_large_record(view, index)?, next)?;
+                }
+                Ok(ChangePage { changes, next, .. }) => {
+                    file.append(&line::encode_writes(&load_new_values(view, changes)?)?, next)?;
                 }
                 Err(ReadError::Compacted { complete_from: next, .. }) => {
                     file.append(&line::encode_gap(from..next)?, next)?;
@@ -124,4 +123,25 @@ impl Journal {
         self.file = Some(file);
         Ok(())
     }
+}
+
+/// Keeps only the line in memory, which is far smaller than the record of a large delete.
+fn encode_large_record(view: &StateView, index: Index) -> io::Result<Vec<u8>> {
+    let mut line = line::WriteLine::default();
+    for change in view.record_changes(index) {
+        line.extend(&load_new_values(view, vec![change.map_err(io::Error::other)?])?);
+    }
+    let mut text = Vec::new();
+    line.append_to(&mut text)?;
+    Ok(text)
+}
+
+fn load_new_values(
+    view: &StateView,
+    mut changes: Vec<KeyChange>,
+) -> io::Result<Vec<KeyChange<KeyEntry>>> {
+    for change in &mut changes {
+        change.before = None;
+    }
+    changes.load(view.values()).map_err(io::Error::other)
 }
