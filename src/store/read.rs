@@ -8,8 +8,8 @@ use bitacora_consensus::error::BarrierError;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_state::command::{Cutoff, Outcome};
 use bitacora_state::{
-    ChangePage, HistoryItem, KeyChange, Load, Owner, RangeItem, ReadError, RecordPage, RecordScan,
-    StateView, borrowed,
+    ChangePage, HistoryItem, KeyChange, Load, Owner, RangeItem, ReadError, RecordPage, RecordPiece,
+    RecordScan, Sequence, StateView, borrowed,
 };
 use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, WriteId, whole_ms};
 use futures_util::{Stream, stream};
@@ -378,7 +378,8 @@ impl Store {
     }
 
     /// The items of a large record that `is_wanted` accepts. Reads each piece when the stream is
-    /// polled for it, so a slow client keeps no view. The caller charges one piece.
+    /// polled for it, so a slow client keeps no view. Each piece waits for memory, so the caller must
+    /// charge it before it awaits anything, and hold nothing when it polls for the next one.
     pub fn record_pieces<F>(
         &self,
         budget: &Budget,
@@ -397,14 +398,32 @@ impl Store {
             let is_wanted = is_wanted.clone();
             async move {
                 let Some(from) = from else { return Ok(None) };
-                // Pieces from memory would not let other requests run.
-                tokio::task::yield_now().await;
-                let read = move |store: &Self| store.view().record_piece(index, from, &is_wanted);
-                let deadline = Instant::now() + STREAM_READ_TIMEOUT;
-                let piece = store.run_cached_first(&budget, deadline, read).await?;
+                let piece = store.read_piece(&budget, index, from, is_wanted).await?;
                 Ok(Some((piece.items, piece.next.map(Some))))
             }
         })
+    }
+
+    async fn read_piece(
+        &self,
+        budget: &Budget,
+        index: Index,
+        from: Option<Sequence>,
+        is_wanted: impl Fn(&HistoryItem) -> bool + Clone + Send + 'static,
+    ) -> Result<RecordPiece, StoreError> {
+        loop {
+            // Pieces from memory would not let other requests run.
+            tokio::task::yield_now().await;
+            budget.wait_for_memory().await?;
+            let is_wanted = is_wanted.clone();
+            let read = move |store: &Self| store.view().record_piece(index, from, &is_wanted);
+            let deadline = Instant::now() + STREAM_READ_TIMEOUT;
+            let piece = self.run_cached_first(budget, deadline, read).await?;
+            // Other streams may have taken the memory during a read from disk.
+            if budget.has_memory() {
+                return Ok(piece);
+            }
+        }
     }
 
     /// The newest changes of a key, or the newest ones before the entry `before`.

@@ -332,8 +332,9 @@ impl Budget {
     /// Whether a stream may produce its next chunk now.
     pub fn has_memory(&self) -> bool {
         self.0.as_deref().is_none_or(|BudgetInner { account, class, .. }| {
+            let headroom = account.ledger().stream_headroom(account.0.id);
             !account.0.admission.0.memory.is_near_limit()
-                && account.take(Pool::Memory, 0, Class::Regular.max(*class)).is_ok()
+                && account.acquire(Pool::Memory, headroom, Class::Regular.max(*class)).is_ok()
         })
     }
 

@@ -17,6 +17,8 @@ use crate::{Capacity, Class, Resource, Tenant};
 
 /// What anonymous clients hold counts this many times, so their fair share is this much smaller.
 const ANONYMOUS_WEIGHT: u64 = 16;
+/// The headroom is half of what regular requests may take beyond long-lived ones.
+const HEADROOM_DIVISOR: u64 = 16;
 /// A tenant counts as active for one or two of these windows after a request.
 const ACTIVITY_WINDOW: Duration = Duration::from_secs(1);
 
@@ -260,6 +262,13 @@ impl Ledger {
             self.evict(id);
         }
         Room::Evicted(victim)
+    }
+
+    /// The memory that the streams of this account leave free. Otherwise the streams of the largest
+    /// tenant would fill the pool, and the next request of any other tenant would evict one.
+    pub(crate) fn stream_headroom(&self, id: u64) -> u64 {
+        let larger = self.entry(id).and_then(|it| self.larger_tenant(&it.tenant, Pool::Memory, 0));
+        if larger.is_some() { 0 } else { self.capacity.get(Pool::Memory) / HEADROOM_DIVISOR }
     }
 
     /// The largest tenant, if it holds a quarter more than `tenant` would with `amount`.

@@ -54,6 +54,19 @@ async fn one_tenant_may_use_everything_but_the_reserves_of_higher_classes() {
 }
 
 #[tokio::test]
+async fn streams_that_wait_for_memory_leave_room_for_the_requests_of_others() {
+    let admission = admission();
+    let (account, stream, _busy) = request(&admission, "reader", Class::LongLived);
+    let next_chunk = || stream.has_memory().then(|| stream.overdraw(MIB));
+    let chunks: Vec<_> = std::iter::from_fn(next_chunk).collect();
+    assert!(chunks.len() > 48, "more than idle streams may hold");
+
+    let (_, other, _busy) = request(&admission, "writer", Class::Regular);
+    assert!(other.acquire(2 * MIB).is_ok() && other.has_memory());
+    assert!(!is_evicted(&account));
+}
+
+#[tokio::test]
 async fn a_small_tenant_evicts_the_largest_one_and_never_the_reverse() {
     let admission = admission();
     let hog = |bytes| {

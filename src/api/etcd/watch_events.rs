@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use bitacora_admission::Budget;
 use bitacora_state::HistoryItem;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_types::{Index, IndexEntry, KeyEntry, KeyMetadata};
+use bitacora_types::{Index, IndexEntry, Key, KeyEntry, KeyMetadata};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
@@ -27,6 +27,8 @@ use crate::store::{KeyChange, StoreError, into_batches};
 /// Maximum size of a fragment with several events. gRPC's clients accept 4 MiB by default. A
 /// larger response is encoded while the client reads it.
 const FRAGMENT_BYTES: usize = 2 << 20;
+/// About what the names and numbers of an event take in JSON.
+const JSON_EVENT_BYTES: usize = 128;
 
 /// The options of a watch that shape its responses.
 #[derive(Debug, Clone, Copy)]
@@ -76,6 +78,16 @@ pub(super) struct Events {
     pub(super) batch_revision: Option<Index>,
 }
 
+/// What the first pass over a large record has found.
+struct LargeRecord {
+    index: Index,
+    keys: KeyRange,
+    /// The keys whose previous value cannot be read.
+    damaged: BTreeSet<Key>,
+    /// The length of the events in protobuf.
+    events_len: usize,
+}
+
 impl Events {
     pub(super) async fn of_changes(self, changes: Vec<KeyChange>) -> Chunks {
         let mut changes = self.select(changes);
@@ -110,31 +122,56 @@ impl Events {
         if count == 0 {
             return Ok(feed::no_chunks());
         }
-        let pieces = self.pieces(index, keys).map_ok(move |mut changes| {
-            let unreadable = changes.iter_mut().filter(|change| damaged.contains(&change.key));
-            unreadable.for_each(|change| change.before = None);
-            changes
-        });
-        if self.format.has_fragments && events_len > FRAGMENT_BYTES {
-            let fragments = pieces.map_ok(move |changes| {
+        let is_small = events_len <= FRAGMENT_BYTES;
+        let record = LargeRecord { index, keys, damaged, events_len };
+        if self.format.has_fragments && !is_small {
+            let fragments = self.readable_pieces(record).map_ok(move |changes| {
                 count -= changes.len();
                 self.clone().responses(changes, count > 0)
             });
             return Ok(fragments.try_flatten().boxed());
         }
-        let head = self.head(index, false);
+        if self.format.encoding == Encoding::Json && is_small {
+            return self.in_one_chunk(record, count).await;
+        }
+        Ok(self.in_one_response(record))
+    }
+
+    /// For the clients of the JSON gateway: see [`Self::encode`].
+    async fn in_one_chunk(self, record: LargeRecord, count: usize) -> Result<Chunks, StoreError> {
+        self.budget.wait_for_memory().await?;
+        let json_len = record.events_len / 3 * 4 + count * JSON_EVENT_BYTES;
+        let _permit = self.budget.overdraw(json_len);
+        // Streams that waited for their pieces while they hold this memory could all wait for ever.
+        let mut chunks = Self { budget: Budget::default(), ..self }.in_one_response(record);
+        let mut json = Vec::with_capacity(json_len);
+        while let Some(chunk) = chunks.try_next().await? {
+            json.extend_from_slice(&chunk);
+        }
+        json.shrink_to_fit();
+        Ok(feed::single_chunk(json))
+    }
+
+    fn in_one_response(self, record: LargeRecord) -> Chunks {
+        let head = self.head(record.index, false);
         let encoding = self.format.encoding;
-        let batches = pieces.map_ok(move |changes| {
+        let events_len = record.events_len;
+        let batches = self.readable_pieces(record).map_ok(move |changes| {
             let hold = feed::hold_changes(&self.budget, &changes);
             hold(self.app.store.load_batches(&self.budget, into_batches(changes)).boxed())
         });
         let batches = batches.try_flatten().map_ok(|batch| batch.iter().map(event).collect());
-        let chunks = large_message::chunks(encoding, &head, batches, events_len).boxed();
-        if events_len > FRAGMENT_BYTES {
-            return Ok(chunks);
-        }
-        // In one chunk, as in `encode`.
-        Ok(feed::single_chunk(chunks.try_collect::<Vec<_>>().await?.concat()))
+        large_message::chunks(encoding, &head, batches, events_len).boxed()
+    }
+
+    fn readable_pieces(&self, record: LargeRecord) -> Output<Vec<KeyChange>> {
+        let LargeRecord { index, keys, damaged, .. } = record;
+        let pieces = self.pieces(index, keys).map_ok(move |mut changes| {
+            let unreadable = changes.iter_mut().filter(|change| damaged.contains(&change.key));
+            unreadable.for_each(|change| change.before = None);
+            changes
+        });
+        pieces.boxed()
     }
 
     fn pieces(&self, index: Index, keys: KeyRange) -> Output<Vec<KeyChange>> {

@@ -19,6 +19,17 @@ use crate::store::{KeyChange, Store, StoreError, into_batches};
 
 /// A multiple of 4, so that base64 stays valid.
 const SUMMARY_VALUE_BYTES: usize = 256;
+/// More than the JSON of a batch takes without its values.
+const METADATA_MAX_BYTES: usize = 1 << 20;
+
+fn values_len(items: &[HistoryItem<Salvaged>]) -> usize {
+    let changes = items.iter().filter_map(HistoryItem::as_change);
+    let length = |entry: &Salvaged| match entry {
+        Salvaged::Intact(entry) => entry.value().as_bytes().len(),
+        Salvaged::Damaged(_) => 0,
+    };
+    changes.flat_map(|change| change.before.iter().chain(&change.after)).map(length).sum()
+}
 
 fn salvaged_item(key: &Key, entry: &Salvaged) -> Item {
     match entry {
@@ -173,7 +184,8 @@ impl Encoder {
     }
 
     fn start(&self, lengths: Vec<usize>, omitted: BTreeMap<Index, u64>) -> Lines {
-        Lines { lengths, omitted, left: 0, framing: self.framing, view: self.view }
+        let Self { budget, framing, view, .. } = self.clone();
+        Lines { lengths, omitted, left: 0, budget, framing, view }
     }
 
     fn load(&self, items: Vec<HistoryItem>) -> Output<Vec<HistoryItem<Salvaged>>> {
@@ -189,6 +201,7 @@ struct Lines {
     omitted: BTreeMap<Index, u64>,
     /// How many items the current line lacks.
     left: usize,
+    budget: Budget,
     framing: Framing,
     view: View,
 }
@@ -200,6 +213,9 @@ impl Lines {
             self.view.check(item)?;
             self.write_item(&mut text, item);
         }
+        // A control character takes six bytes. This reader was admitted for only one.
+        let excess = text.len().saturating_sub(2 * values_len(items) + METADATA_MAX_BYTES);
+        drop(self.budget.acquire(excess)?);
         Ok(text.into())
     }
 
