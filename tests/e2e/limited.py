@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -30,6 +31,29 @@ def memory_cgroup(name: str, limit_bytes: int) -> Iterator[Path]:
         group.rmdir()
 
 
+@contextlib.contextmanager
+def volume(mount_point: Path, size_bytes: int) -> Iterator[Path]:
+    """A new ext4 file system in a sparse file. Needs root."""
+    image = mount_point.with_suffix(".img")
+    mount_point.mkdir()
+    with image.open("wb") as file:
+        file.truncate(size_bytes)
+    subprocess.check_call(["mkfs.ext4", "-q", "-m", "0", image])
+    # With direct I/O, the node's cgroup is not charged for a second copy of each page.
+    attach = ["losetup", "--find", "--show", "--direct-io=on", image]
+    device = subprocess.check_output(attach, text=True).strip()
+    try:
+        subprocess.check_call(["mount", device, mount_point])
+    finally:
+        # A device that is mounted is detached when it is unmounted.
+        subprocess.check_call(["losetup", "--detach", device])
+        image.unlink()
+    try:
+        yield mount_point
+    finally:
+        subprocess.check_call(["umount", mount_point])
+
+
 class LimitedCluster(contextlib.ExitStack):
     """Three nodes with a secret, each in a cgroup, whose limit it must find by itself."""
 
@@ -42,6 +66,7 @@ class LimitedCluster(contextlib.ExitStack):
         options = (*peers_option(ports), "--cluster-secret-file", secret, *options)
         try:
             for name, port in zip(("node1", "node2", "node3"), ports, strict=True):
+                self.create_data_dir(name)
                 node = Node(directory, *options, name=name, port=port, binary=self.launcher(name))
                 self.nodes.append(self.enter_context(node))
             wait_until_ready(*(node.url for node in self.nodes))
@@ -49,6 +74,9 @@ class LimitedCluster(contextlib.ExitStack):
         except BaseException:
             self.close()
             raise
+
+    def create_data_dir(self, name: str) -> None:
+        """Runs before the first start of a node."""
 
     def prepare(self) -> None:
         """Runs when the nodes are ready."""

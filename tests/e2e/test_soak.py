@@ -1,4 +1,4 @@
-"""Ordinary use kills no node for memory, and loses no write. Takes 15 minutes. Needs root.
+"""Ordinary use kills no node for memory, and loses no write or record. Takes 15 minutes. Needs root.
 
 The nodes have their defaults, a cluster secret and scheduled backups. BITACORA_SOAK_SEED decides
 what the clients (soak.py) and the operator do, and under which of the two limits the nodes have
@@ -7,8 +7,11 @@ BITACORA_SOAK_SECONDS is the time under load for each limit.
 """
 
 import collections
+import contextlib
 import functools
+import http.client
 import itertools
+import json
 import logging
 import os
 import random
@@ -17,18 +20,24 @@ import signal
 import subprocess
 import threading
 import time
+from collections.abc import Iterator
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
+from pathlib import Path
 
 import pytest
 
+import logbook
 from cluster import Node, eventually, free_ports, wait_until_ready
-from limited import LimitedCluster
+from limited import LimitedCluster, volume
 from soak import HANGING, Counter, Group, IndexFiller, Reader, Session, Writer, key_range
 
 SEED = int(os.environ.get("BITACORA_SOAK_SEED", random.randrange(1 << 32)))
 LOAD_S = float(os.environ.get("BITACORA_SOAK_SECONDS", 370))
 RECOVERY_S = 180
+FULL_DISK_S = 15
 LIMITS_MIB = [256, 1024]
+# A volume is this many times as large as the memory. The history gets a fifth of it.
+VOLUME_FACTOR = 8
 
 
 def thread_options(limit_mib: int) -> list[str]:
@@ -36,11 +45,37 @@ def thread_options(limit_mib: int) -> list[str]:
     return [f"--http-threads={limit_mib // 256}"]
 
 
-class Operator:
-    """Disturbs one node at a time. No node may exit unless the operator stops it."""
+def take_free_space(path: Path) -> None:
+    # The file keeps what was allocated before the disk was full.
+    with path.open("ab") as file, contextlib.suppress(OSError):
+        os.posix_fallocate(file.fileno(), file.tell(), shutil.disk_usage(path).total)
 
-    def __init__(self, cluster: LimitedCluster, clients: list) -> None:
+
+class SoakCluster(LimitedCluster):
+    """Each node has a volume of its own."""
+
+    def volume(self, name: str) -> Path:
+        return self.directory / f"{name}-volume"
+
+    def create_data_dir(self, name: str) -> None:
+        data = self.enter_context(volume(self.volume(name), VOLUME_FACTOR * self.limit_bytes))
+        (data / "data").mkdir()
+        (self.directory / name).symlink_to(data / "data")
+
+    def count_starts(self) -> dict[Node, int]:
+        """Includes the restarts of a node within its process."""
+        logs = {node: self.directory / f"{node.name}.log" for node in self.nodes}
+        return {node: log.read_text().count('"event":"started"') for node, log in logs.items()}
+
+
+class Operator:
+    """Disturbs the cluster. No node may exit unless the operator stops it, or restart by itself
+    unless it has a fault."""
+
+    def __init__(self, cluster: SoakCluster, clients: list) -> None:
         self.cluster, self.clients, self.stopped = cluster, clients, None
+        self.expected_starts = dict.fromkeys(cluster.nodes, 1)
+        self.faulty = set()
 
     def observe(self, seconds: float) -> None:
         for client in wait(self.clients, seconds, FIRST_EXCEPTION).done:
@@ -58,36 +93,52 @@ class Operator:
 
     def run(self, chance: random.Random) -> None:
         events = [self.restart, self.crash, self.stay_away, self.hang, self.lose_disk, self.back_up]
+        events += [self.fill_disk, self.fill_all_disks]
         deadline = time.monotonic() + LOAD_S
         for number, event in enumerate(itertools.cycle(chance.sample(events, len(events)))):
             if number >= len(events) and time.monotonic() > deadline:
                 return
             self.observe(LOAD_S / 15)
+            self.check_starts()
             node, peaks = chance.choice(self.cluster.nodes), self.cluster.peak_memory_bytes()
             logging.info(
                 "peaks of %s MiB; %s: %s", [it >> 20 for it in peaks], node.name, event.__name__
             )
             event(node)
             eventually("the cluster recovers", self.is_healthy, RECOVERY_S)
+            self.check_starts()
+            logbook.check_beginnings(self.cluster)
+
+    def check_starts(self) -> None:
+        starts = self.cluster.count_starts()
+        for node in set(starts) - self.faulty:
+            assert starts[node] == self.expected_starts[node], f"{node.name} has restarted itself"
+        self.expected_starts = starts
+        self.faulty.clear()
+
+    def start(self, node: Node) -> None:
+        self.expected_starts[node] += 1
+        node.start()
 
     def restart(self, node: Node) -> None:
         node.stop()
         assert node.process.returncode == 0
-        node.start()
+        self.start(node)
 
     def crash(self, node: Node) -> None:
         node.kill()
-        node.start()
+        self.start(node)
 
     def stay_away(self, node: Node) -> None:
         node.kill()
         self.stopped = node
         self.observe(LOAD_S / 8)
         self.stopped = None
-        node.start()
+        self.start(node)
 
     def hang(self, node: Node) -> None:
         """Unlike after a restart, the node receives a snapshot while its memory is in use."""
+        self.faulty.add(node)
         HANGING.add(node)
         node.process.send_signal(signal.SIGSTOP)
         try:
@@ -98,8 +149,25 @@ class Operator:
 
     def lose_disk(self, node: Node) -> None:
         node.kill()
-        shutil.rmtree(self.cluster.directory / node.name)
-        node.start()
+        data = (self.cluster.directory / node.name).resolve()
+        shutil.rmtree(data)
+        data.mkdir()
+        self.faulty.add(node)
+        self.start(node)
+
+    def fill_disk(self, *nodes: Node) -> None:
+        """Another program takes all free space, also that which the node frees."""
+        self.faulty.update(nodes)
+        files = [self.cluster.volume(node.name) / "foreign" for node in nodes]
+        for _ in range(FULL_DISK_S):
+            for file in files:
+                take_free_space(file)
+            self.observe(1)
+        for file in files:
+            file.unlink()
+
+    def fill_all_disks(self, _: Node) -> None:
+        self.fill_disk(*self.cluster.nodes)
 
     def back_up(self, node: Node) -> None:
         """In the node's own cgroup, as with `kubectl exec`. The node may refuse it under load."""
@@ -115,7 +183,7 @@ class Operator:
         eventually("a backup", save, RECOVERY_S)
 
 
-def run_load(cluster: LimitedCluster, sessions: list) -> None:
+def run_load(cluster: SoakCluster, sessions: list) -> None:
     done = threading.Event()
 
     def work(session) -> None:
@@ -129,6 +197,7 @@ def run_load(cluster: LimitedCluster, sessions: list) -> None:
         finally:
             done.set()
     operator.observe(0)
+    operator.check_starts()
 
 
 def check_groups(session: Session, groups: list[Group]) -> None:
@@ -168,14 +237,14 @@ def restore_last_backup(cluster: LimitedCluster) -> Node:
     return node
 
 
-@pytest.mark.timeout(LOAD_S + 600)
+@pytest.mark.timeout(LOAD_S + 900)
 @pytest.mark.parametrize("limit_mib", LIMITS_MIB)
 def test_no_node_is_killed_and_no_write_is_lost(tmp_path, limit_mib):
     options = ["--backup-dir=backups", "--backup-interval=20s", "--backups-kept=2"]
     if limit_mib == LIMITS_MIB[SEED % 2]:
         options += thread_options(limit_mib)
     logging.info("BITACORA_SOAK_SEED=%d: %s", SEED, " ".join(options))
-    with LimitedCluster(tmp_path, limit_mib << 20, *options) as cluster:
+    with SoakCluster(tmp_path, limit_mib << 20, *options) as cluster:
         writer = functools.partial(Writer, max_bytes=cluster.limit_bytes // 8)
         # More data than memory, which no writer deletes.
         base = writer(cluster.nodes, cluster.admin, f"{SEED}/base")
@@ -189,11 +258,13 @@ def test_no_node_is_killed_and_no_write_is_lost(tmp_path, limit_mib):
         counts = sum((session.counts for session in sessions), collections.Counter())
         logging.info("%s", dict(counts))
         expected = {"write", "delete", "increment", "ranges", "stream", "etcd_watch", "state_full"}
+        expected.add("disk_full")
         assert expected <= counts.keys(), "the load has proved too little"
         groups = [
             group for it in [base, *sessions] if isinstance(it, Writer) for group in it.groups
         ]
         check_groups(Session(cluster.nodes, cluster.admin, ""), groups)
+        logging.info("%d equal records", logbook.compare(cluster))
         check_groups(Session([restore_last_backup(cluster)], cluster.admin, ""), groups)
         logging.info("peaks of %s MiB", [it >> 20 for it in cluster.peak_memory_bytes()])
 
@@ -215,6 +286,74 @@ def test_large_reads_in_a_loop_kill_no_node(tmp_path, options):
         with ThreadPoolExecutor(4) as pool:
             list(pool.map(read, range(4)))
         assert max(cluster.peak_memory_bytes()) < cluster.limit_bytes
+
+
+def delete_jobs(cluster: LimitedCluster, keys: int) -> int:
+    """Adds keys to the prefix `jobs/`, deletes it, and returns the index of that record."""
+    for first in range(0, keys, 2000):
+        batch = (f"jobs/{n:095}" for n in range(first, first + 2000))
+        cluster.call("POST", "/write", dict.fromkeys(batch, "v" * 20))
+    delete = {"then": [{"op": "delete", "prefix": "jobs/"}]}
+    return cluster.call("POST", "/v1/txn?acks=all", delete)["index"]
+
+
+@contextlib.contextmanager
+def readers(cluster: LimitedCluster, count: int, *request) -> Iterator[list]:
+    """Connections of another tenant to the first node, which have all sent this request."""
+    token = cluster.call("POST", "/v1/tokens", {"name": "reader", "read": ["jobs/"]})["token"]
+    with contextlib.ExitStack() as stack:
+        connections = []
+        for _ in range(count):
+            connection = http.client.HTTPConnection("127.0.0.1", cluster.nodes[0].port, timeout=120)
+            connections.append(stack.enter_context(contextlib.closing(connection)))
+            connection.request(*request, headers={"Authorization": f"Bearer {token}"})
+        yield connections
+
+
+@pytest.mark.parametrize("api", ["http", "etcd"])
+def test_many_watchers_get_a_large_record_while_another_tenant_writes(tmp_path, api):
+    with LimitedCluster(tmp_path, 256 << 20) as cluster:
+        index = delete_jobs(cluster, 12_000)
+        create = {"key": "am9icy8=", "range_end": "am9iczA=", "start_revision": index}
+        request = {
+            "http": ("GET", f"/v1/watch?prefix=jobs/&prev=true&from={index}"),
+            "etcd": ("POST", "/v3/watch", json.dumps({"create_request": create})),
+        }[api]
+
+        def count_deletes(connection: http.client.HTTPConnection) -> int:
+            counts = (line.upper().count(b'"DELETE"') for line in connection.getresponse())
+            return next(filter(None, counts), 0)
+
+        with readers(cluster, 200, *request) as connections, ThreadPoolExecutor(200) as pool:
+            counts = [pool.submit(count_deletes, connection) for connection in connections]
+            while wait(counts, 0.1).not_done:
+                cluster.call("PUT", "/v1/kv/other?timeout=30s", b"1")
+        assert {count.result() for count in counts} == {12_000}
+        assert max(cluster.peak_memory_bytes()) < cluster.limit_bytes // 2
+
+
+def test_readers_that_stall_in_values_with_many_escapes_kill_no_node(tmp_path):
+    """A control character takes six bytes in JSON. These values are the end of a large record."""
+    with LimitedCluster(tmp_path, 256 << 20) as cluster:
+        for n in range(20):
+            cluster.call("PUT", f"/v1/kv/jobs/z{n}", b"\1" * 1_000_000)
+        path = f"/v1/log?from={delete_jobs(cluster, 20_000)}&limit=1"
+
+        def read_to_first_escape(response: http.client.HTTPResponse) -> bool:
+            with contextlib.suppress(OSError, http.client.HTTPException):
+                return any(b"\\u0001" in it for it in iter(lambda: response.read(1 << 16), b""))
+            return False
+
+        with readers(cluster, 80, "GET", path) as connections, ThreadPoolExecutor(80) as pool:
+            # All are admitted before the first one reaches a large value.
+            responses = [connection.getresponse() for connection in connections]
+            stalled = [pool.submit(read_to_first_escape, response) for response in responses]
+            eventually("a reader stalls", lambda: any(it.done() and it.result() for it in stalled))
+            # The others stall too, are refused, or wait for memory.
+            wait(stalled, 10)
+            assert max(cluster.peak_memory_bytes()) < cluster.limit_bytes * 3 // 4
+            for node in cluster.nodes:
+                node.kill()
 
 
 @pytest.mark.timeout(600)
