@@ -166,7 +166,8 @@ function Records({ filter, from }: { filter: Params; from?: number }) {
     );
 }
 
-function describeAction({ kind, node, term, voters = [], undoes, action, name }: LogRecord) {
+function describeAction(record: LogRecord) {
+    const { kind, node, term, voters = [], undoes, action, name, until, limit } = record;
     const names = formatList(voters);
     const kinds: Record<string, string> = {
         write: '',
@@ -174,7 +175,14 @@ function describeAction({ kind, node, term, voters = [], undoes, action, name }:
         leader: t(`${node} leads in term ${term}`, `${node} lidera en el mandato ${term}`),
         membership: t(`the voters are ${names}`, `los votantes son ${names}`),
         upgrade: t('the nodes agree on a format', 'los nodos acuerdan un formato'),
-        retention: t('the oldest records are removed', 'se eliminan los registros más antiguos'),
+        retention: t(
+            `${limit} removes all records up to ${until}`,
+            `${limit} elimina los registros hasta el ${until}`,
+        ),
+        discard: t(
+            `discard all records up to ${until}`,
+            `descarta los registros hasta el ${until}`,
+        ),
         expiry: t('a lease expires', 'caduca una concesión'),
     };
     return kinds[kind] ?? [kind, action, name].filter(Boolean).join(' ');

@@ -122,6 +122,8 @@ export interface LogRecord {
     reason?: string;
     duplicate_of?: number;
     undoes?: number;
+    until?: number;
+    limit?: string;
     node?: string;
     voters?: string[];
     action?: string;
