@@ -90,16 +90,20 @@ impl Config {
         self.log.cache_bytes = log.cache_bytes.min(total_bytes / 32);
     }
 
-    /// The options of which only the leader's value applies, with their values.
+    /// The options of which only the leader's or a majority's value applies, with their values.
     pub fn leader_decided_options(&self) -> BTreeMap<String, String> {
         let BackupConfig { dir, interval, kept, .. } = &self.backups;
         // Each node may reach the same directory at another path.
         let dir = if dir.is_some() { "set" } else { "not set" }.to_owned();
         let confirmations = self.legacy_min_acks.unwrap_or_default();
+        let max_age =
+            self.log.history_max_age.map_or_else(|| "not set".to_owned(), format_duration);
         let all = [
             ("backup_dir", dir),
             ("backup_interval", format_duration(*interval)),
             ("backups_kept", kept.to_string()),
+            ("history_max_age", max_age),
+            ("history_max_bytes", self.log.history_max_bytes.to_string()),
             ("memory_max_bytes", self.limits.memory_max_bytes.to_string()),
             ("MIN_CONFIRMACIONES_REQUERIDAS", confirmations.to_string()),
         ];

@@ -35,7 +35,7 @@ pub(super) fn body_limit_mismatch(input: &DiagnosisInput<'_>) -> Option<Finding>
     })
 }
 
-/// Two nodes have different values of an option of which only the leader's value applies.
+/// Two nodes have different values of an option of which only the leader's or a majority's value applies.
 pub(super) fn leader_option_mismatch(input: &DiagnosisInput<'_>) -> Option<Finding> {
     // Older releases do not report these options.
     let (one, known) =
@@ -46,8 +46,7 @@ pub(super) fn leader_option_mismatch(input: &DiagnosisInput<'_>) -> Option<Findi
             Some((name, format!("{name} is {value} at {one}, but {differs} at {other}")))
         })
     })?;
-    let next =
-        format!("set {name} to the same value on all nodes, so that all leaders behave alike");
+    let next = format!("set {name} to the same value on all nodes, so that it always applies");
     Some(Severity::Warning.finding("option_mismatch", what, next))
 }
 
