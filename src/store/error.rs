@@ -149,9 +149,9 @@ pub enum StoreError {
     /// was proposed.
     #[error(
         "not enough disk space: {shortage}. Free this much on the file system of the data \
-         directory, but do not delete anything inside the data directory. Or give up the history up \
-         to an index, for good: bitacora discard --until INDEX. Deleted keys free their space only \
-         after a discard up to their delete. Writes then resume automatically"
+         directory, but do not delete anything inside the data directory. Or delete keys, and give up \
+         the history up to that delete, for good: bitacora discard --until INDEX. A discard alone frees \
+         only what the history takes, which bitacora doctor shows. Writes then resume automatically"
     )]
     DiskFull { shortage: DiskShortage },
     /// Nothing was proposed.

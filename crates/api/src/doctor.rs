@@ -153,6 +153,8 @@ pub struct Report {
     pub backup_error: Option<String>,
     /// How far back its history reaches; null if it has no changes.
     pub history_age_ms: Option<u64>,
+    /// What a discard of all its records would free on disk.
+    pub history_bytes: Option<u64>,
     /// Whether `history_max_bytes` limits that history.
     pub history_full: bool,
     /// Which tenant writes most, while it leads.

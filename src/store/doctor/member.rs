@@ -361,13 +361,16 @@ fn slow_disk(_: &MemberReport, report: &Report) -> CheckResult {
 
 fn disk_full(_: &MemberReport, report: &Report) -> CheckResult {
     let free_mib = report.disk_free_bytes.unwrap_or_default() >> 20;
+    let history = |bytes: u64| format!("; the history takes {} MiB", bytes >> 20);
+    let history = report.history_bytes.map(history).unwrap_or_default();
     report.disk_full.then(|| {
         Severity::Critical.finding(
             "disk_full",
-            format!("the disk is full: the node accepts no writes, and {free_mib} MiB are free"),
+            format!("the disk is full: the node accepts no writes, and {free_mib} MiB are free{history}"),
             "free space on the disk, but do not delete anything inside the data directory. Or delete \
-             keys, and give up the history up to that delete: bitacora discard --until INDEX. The \
-             node then resumes automatically. docs/runbooks/BitacoraDiskLow.md has the steps",
+             keys, and give up the history up to that delete: bitacora discard --until INDEX. If \
+             deletes are refused too, only the discard or more space helps. The node then \
+             resumes automatically. docs/runbooks/BitacoraDiskLow.md has the steps",
         )
     })
 }
@@ -444,12 +447,15 @@ fn apply_blocked(_: &MemberReport, report: &Report) -> CheckResult {
 
 fn short_history(_: &MemberReport, report: &Report) -> CheckResult {
     let age_ms = report.history_age_ms.unwrap_or_default();
-    let age_min = age_ms / 60_000;
+    let age = match age_ms / 1000 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds => format!("{} min", seconds / 60),
+    };
     let writer = report.largest_writer.as_ref().map_or_else(String::new, |it| format!("; {it}"));
     (report.history_full && age_ms < HISTORY_AGE_MIN_MS).then(|| {
         Warning.finding(
             "short_history",
-            format!("history_max_bytes limits the history to {age_min} min{writer}"),
+            format!("history_max_bytes limits the history to {age}{writer}"),
             "older changes cannot be read or undone. Write less, or raise history_max_bytes and \
              enlarge the volume",
         )

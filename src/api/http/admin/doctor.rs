@@ -86,6 +86,7 @@ pub(super) fn local_report(app: &App) -> Report {
         memory_max_bytes: app.config.limits.memory_max_bytes,
         history_age_ms: (app.store.with_state(StateView::history_start_unix_ms))
             .map(|start| app.store.wall_unix_ms().saturating_sub(start)),
+        history_bytes: Some(app.store.storage_usage().history_bytes),
         history_full: app.store.with_state(StateView::is_history_full),
         largest_writer: app.store.largest_writer(),
         damaged_tables: app.store.storage_usage().damaged_tables,
