@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use bitacora_consensus::Role;
-use bitacora_consensus::raft::{Ack, Activity, WriteTimeline};
-use bitacora_types::RaftId;
+use bitacora_consensus::raft::{Ack, Activity, BlockedApply, WriteTimeline};
+use bitacora_types::{Index, RaftId};
 
 use crate::host::{NodeInternals, Process};
 use crate::net::SimResponse;
@@ -46,6 +46,8 @@ struct NodeRecord {
     id: Option<RaftId>,
     /// The id under which the simulator has corrupted its state.
     corrupted: Option<RaftId>,
+    /// The id under which it has needed a damaged value that the others may have removed.
+    beyond_repair: Option<RaftId>,
     /// This field and the next two are reset with each process. The term may go back, because a
     /// term that was not on disk was never sent to another node.
     term: u64,
@@ -61,7 +63,7 @@ impl NodeRecord {
     /// The last index that this node has on disk.
     fn durable(&self) -> Option<u64> {
         let now = match self.log() {
-            Some(log) => log.synced_index().map(bitacora_types::Index::get),
+            Some(log) => log.synced_index().map(Index::get),
             None => self.durable,
         };
         now.max(self.lost)
@@ -99,6 +101,8 @@ struct State {
     latest_leadership: (u64, Vec<usize>),
     /// The last index that any node has applied.
     applied: u64,
+    /// The highest cutoff of the history that any node has applied.
+    cutoff: Index,
     violations: Vec<String>,
     started: tokio::time::Instant,
     rounds: u64,
@@ -114,6 +118,7 @@ impl InvariantChecker {
             voter_sets: VecDeque::new(),
             latest_leadership: (0, Vec::new()),
             applied: 0,
+            cutoff: Index::default(),
             violations: Vec::new(),
             started: tokio::time::Instant::now(),
             rounds: 0,
@@ -266,7 +271,7 @@ impl State {
         let Some(consensus) = internals.lock().unwrap().consensus.clone() else { return };
         let (status, view) = (consensus.raft.status(), consensus.raft.view());
         let applied = view.applied().map(|at| at.index.get());
-        let committed = status.committed.map(bitacora_types::Index::get);
+        let committed = status.committed.map(Index::get);
         let term = status.term.get();
         if status.role == Role::Leader {
             let leader = *self.leaders.entry(term).or_insert(node);
@@ -300,7 +305,14 @@ impl State {
         }
         let divergence = consensus.raft.divergence();
         let may_dispute = self.nodes.iter().any(is_corrupted) && !divergence.is_fenced();
-        if let Some(reason) = divergence.describe().filter(|_| !may_dispute) {
+        self.cutoff = self.cutoff.max(view.cutoff().index);
+        let record = &mut self.nodes[node];
+        if matches!(consensus.raft.blocked_apply(), Some(BlockedApply::Damaged(at)) if at < self.cutoff)
+        {
+            record.beyond_repair = record.id;
+        }
+        let may_be_fenced = record.beyond_repair == record.id;
+        if let Some(reason) = divergence.describe().filter(|_| !may_dispute && !may_be_fenced) {
             self.report_violation(format!("{node} falsely reports a divergence: {reason}"));
         }
         let Some(applied) = applied else { return };
@@ -347,7 +359,7 @@ impl State {
             |log: &bitacora_wal::Handle| log.bounds().first.map_or(u64::MAX, |first| first.get());
         let from = first(&a).max(first(&b));
         for index in from..=upto {
-            let at = bitacora_types::Index::new(index);
+            let at = Index::new(index);
             let read =
                 |log: &bitacora_wal::Handle| log.read(at, at.next(), 1).ok()?.first().cloned();
             if read(&a) != read(&b) {
