@@ -7,6 +7,7 @@ use std::time::Duration;
 use bitacora_state::StateView;
 
 use crate::gray_failures::{Checked, SETUP_TIMEOUT, ensure, send};
+use crate::plan::Plan;
 use crate::run::Simulation;
 
 const HOUR_MS: i64 = 3_600_000;
@@ -50,7 +51,17 @@ impl Simulation {
         self.hosts[leader].jump_clock(-HOUR_MS);
         self.wait_until(TWO_POLLS, |_| false).await;
         self.expect_reads(nodes, [200, 200, 200]).await?;
-        self.cut_while_clocks_are_behind(leader).await
+        self.cut_while_clocks_are_behind(leader).await?;
+        self.elect_a_wrong_clock(leader, follower).await
+    }
+
+    async fn elect_a_wrong_clock(&mut self, leader: usize, follower: usize) -> Checked {
+        self.hosts[follower].jump_clock(HOUR_MS);
+        let to = format!(r#"{{"to":"{}"}}"#, Plan::name(follower));
+        let status = send(&self.net, leader, "POST", "/v1/cluster/transfer", to).await;
+        ensure(status == 200, &format!("the transfer gives {status}"))?;
+        let status = send(&self.net, follower, "GET", "/v1/kv/recent?at=1s", String::new()).await;
+        ensure(status == 409, &format!("a new leader with a wrong clock returns {status}"))
     }
 
     /// The removed records have right times, which seem to be in the future during the cut.

@@ -36,7 +36,8 @@ impl DiskSpaceMonitor {
     pub fn clock_skew(&self) -> Option<ClockSkew> {
         let status = self.raft.status();
         let own = &self.raft.context().os.clock;
-        if status.role == Role::Leader {
+        // A new leader knows no other clock yet, except that of the previous leader.
+        if status.role == Role::Leader && self.voter_clocks(&status).len() >= status.quorum {
             return self.leader_clock(&status).skew(own.wall_unix_ms());
         }
         let PolledClock { clock, received } = (*lock(&self.polled_clock))?;
