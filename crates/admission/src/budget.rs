@@ -137,25 +137,54 @@ impl Account {
     }
 
     fn overdraw(&self, bytes: usize) -> Permit {
-        self.ledger().add(self.0.id, Pool::Memory, bytes as u64);
-        self.permit(Pool::Memory, bytes as u64, Class::Critical)
+        let bytes = bytes as u64;
+        let mut permit = self.permit(Pool::Memory, bytes, Class::Critical);
+        permit.overdrawn_bytes = bytes;
+        let mut ledger = self.ledger();
+        ledger.add(self.0.id, Pool::Memory, bytes);
+        ledger.overdrawn_bytes += bytes;
+        permit
     }
 
     fn permit(&self, pool: Pool, amount: u64, class: Class) -> Permit {
-        Permit { account: Some(self.clone()), pool, class, amount, is_request: false }
+        Permit {
+            account: Some(self.clone()),
+            pool,
+            class,
+            amount,
+            overdrawn_bytes: 0,
+            is_request: false,
+        }
     }
 
     fn take(&self, pool: Pool, amount: u64, class: Class) -> Result<(), Exhausted> {
-        let (mut ledger, id) = (self.ledger(), self.0.id);
-        let room = ledger.make_room(id, pool, amount, class);
-        let (tenant, is_granted) = match (room, ledger.entry(id)) {
+        let mut ledger = self.ledger();
+        let room = ledger.make_room(self.0.id, pool, amount, class);
+        if amount > 0 && !matches!(room, Room::Unavailable) {
+            ledger.add(self.0.id, pool, amount);
+        }
+        self.conclude(ledger, pool, room)
+    }
+
+    fn has_stream_room(&self, class: Class) -> bool {
+        let mut ledger = self.ledger();
+        let headroom = ledger.stream_headroom(self.0.id);
+        let room = ledger.make_room(self.0.id, Pool::Memory, headroom, class);
+        self.conclude(ledger, Pool::Memory, room).is_ok()
+    }
+
+    /// Unlocks the ledger, and then records an eviction or a refusal.
+    fn conclude(
+        &self,
+        ledger: LockGuard<'_, Ledger>,
+        pool: Pool,
+        room: Room,
+    ) -> Result<(), Exhausted> {
+        let (tenant, is_granted) = match (room, ledger.entry(self.0.id)) {
             (Room::Available, _) => (None, true),
             (Room::Evicted(victim), _) => (Some(victim), true),
             (Room::Unavailable, entry) => (entry.map(|entry| entry.tenant.clone()), false),
         };
-        if is_granted && amount > 0 {
-            ledger.add(id, pool, amount);
-        }
         drop(ledger);
         if let Some(tenant) = tenant {
             self.0.admission.record_shortage(pool.into(), &tenant);
@@ -171,6 +200,8 @@ pub struct Permit {
     pool: Pool,
     class: Class,
     amount: u64,
+    /// Its part of [`Ledger::overdrawn_bytes`].
+    overdrawn_bytes: u64,
     is_request: bool,
 }
 
@@ -180,6 +211,7 @@ impl Permit {
         pool: Pool::Memory,
         class: Class::Critical,
         amount: 0,
+        overdrawn_bytes: 0,
         is_request: false,
     };
 
@@ -222,8 +254,10 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let Some(account) = self.account.as_ref().filter(|_| self.amount > 0) else { return };
+        let is_charged = self.amount > 0 || self.overdrawn_bytes > 0;
+        let Some(account) = self.account.as_ref().filter(|_| is_charged) else { return };
         let mut ledger = account.ledger();
+        ledger.overdrawn_bytes -= self.overdrawn_bytes;
         ledger.subtract(account.0.id, self.pool, self.amount);
         if self.is_request {
             ledger.end_request(account.0.id);
@@ -332,9 +366,8 @@ impl Budget {
     /// Whether a stream may produce its next chunk now.
     pub fn has_memory(&self) -> bool {
         self.0.as_deref().is_none_or(|BudgetInner { account, class, .. }| {
-            let headroom = account.ledger().stream_headroom(account.0.id);
             !account.0.admission.0.memory.is_near_limit()
-                && account.acquire(Pool::Memory, headroom, Class::Regular.max(*class)).is_ok()
+                && account.has_stream_room(Class::Regular.max(*class))
         })
     }
 

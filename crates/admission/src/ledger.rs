@@ -140,6 +140,8 @@ pub(crate) enum Room {
 
 pub(crate) struct Ledger {
     capacity: Amounts,
+    /// The memory of all permits that were not checked against a limit.
+    pub(crate) overdrawn_bytes: u64,
     total: Amounts,
     tenants: BTreeMap<Tenant, Holdings>,
     accounts: BTreeMap<u64, Entry>,
@@ -153,6 +155,7 @@ impl Ledger {
     pub(crate) fn new(Capacity { memory_bytes: memory, sockets }: Capacity) -> Self {
         Self {
             capacity: Amounts { memory, sockets },
+            overdrawn_bytes: 0,
             total: Amounts::default(),
             tenants: BTreeMap::new(),
             accounts: BTreeMap::new(),
@@ -265,10 +268,12 @@ impl Ledger {
     }
 
     /// The memory that the streams of this account leave free. Otherwise the streams of the largest
-    /// tenant would fill the pool, and the next request of any other tenant would evict one.
+    /// tenant would fill the pool, and the next request of any other tenant would evict one. It is at
+    /// most what is overdrawn, because waiting frees nothing else.
     pub(crate) fn stream_headroom(&self, id: u64) -> u64 {
         let larger = self.entry(id).and_then(|it| self.larger_tenant(&it.tenant, Pool::Memory, 0));
-        if larger.is_some() { 0 } else { self.capacity.get(Pool::Memory) / HEADROOM_DIVISOR }
+        let max_bytes = self.capacity.get(Pool::Memory) / HEADROOM_DIVISOR;
+        if larger.is_some() { 0 } else { self.overdrawn_bytes.min(max_bytes) }
     }
 
     /// The largest tenant, if it holds a quarter more than `tenant` would with `amount`.

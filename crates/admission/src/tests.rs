@@ -67,6 +67,18 @@ async fn streams_that_wait_for_memory_leave_room_for_the_requests_of_others() {
 }
 
 #[tokio::test]
+async fn a_stream_does_not_wait_for_memory_that_no_stream_holds() {
+    let admission = admission();
+    let (_, stream, _busy) = request(&admission, "reader", Class::LongLived);
+    let _connections = stream.with_class(Class::Regular).acquire(55 * MIB).unwrap();
+    assert!(stream.has_memory());
+    let chunk = stream.overdraw(MIB * 3 / 4);
+    assert!(!stream.has_memory());
+    drop(chunk);
+    assert!(stream.has_memory());
+}
+
+#[tokio::test]
 async fn a_small_tenant_evicts_the_largest_one_and_never_the_reverse() {
     let admission = admission();
     let hog = |bytes| {
