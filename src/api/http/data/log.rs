@@ -228,13 +228,12 @@ impl LogFeed {
     /// An error in the first chunk is still the response. A later one breaks the connection.
     async fn page_response(&self, page: RecordPage) -> Result<Response, StoreError> {
         let mut chunks = self.encode(page);
-        let (first, second) =
-            (chunks.try_next().await?.unwrap_or_default(), chunks.try_next().await?);
-        let body = match second {
+        let first = self.budget.hold(chunks.try_next().await?.unwrap_or_default());
+        let body = match chunks.try_next().await? {
             None => first.into(),
             Some(second) => {
-                let loaded = [first, second].map(|chunk| Ok(self.budget.hold(chunk)));
-                Body::from_stream(stream::iter(loaded).chain(chunks))
+                let loaded = [first, self.budget.hold(second)];
+                Body::from_stream(stream::iter(loaded).map(Ok).chain(chunks))
             }
         };
         Ok(feed::with_headers(body, self.framing.content_type()))

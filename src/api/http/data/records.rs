@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use bitacora_admission::Budget;
+use bitacora_admission::{Budget, Class, Exhausted, Resource};
 use bitacora_api::{self as api, Item, Record, WatchEvent};
 use bitacora_state::{
     Action, HistoryItem, ReadError, RecordHeader, RecordOutcome, Salvage, Salvaged,
@@ -11,16 +11,17 @@ use bitacora_state::{
 use bitacora_types::{Index, Key, NodeName};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
+use tokio::time::timeout;
 
 use super::framing::Framing;
 use crate::api::common::feed::{self, Chunks, Output};
 use crate::api::common::fields::{item, key_item, metadata_item, to_json};
-use crate::store::{KeyChange, Store, StoreError, into_batches};
+use crate::store::{KeyChange, STREAM_READ_TIMEOUT, Store, StoreError, into_batches};
 
 /// A multiple of 4, so that base64 stays valid.
 const SUMMARY_VALUE_BYTES: usize = 256;
-/// More than the JSON of a batch takes without its values.
-const METADATA_MAX_BYTES: usize = 1 << 20;
+/// A batch with more bytes of values waits for memory again before it is encoded.
+const LARGE_BATCH_BYTES: usize = 128 << 10;
 
 fn values_len(items: &[HistoryItem<Salvaged>]) -> usize {
     let changes = items.iter().filter_map(HistoryItem::as_change);
@@ -184,15 +185,30 @@ impl Encoder {
     }
 
     fn start(&self, lengths: Vec<usize>, omitted: BTreeMap<Index, u64>) -> Lines {
-        let Self { budget, framing, view, .. } = self.clone();
-        Lines { lengths, omitted, left: 0, budget, framing, view }
+        Lines { lengths, omitted, left: 0, framing: self.framing, view: self.view }
     }
 
     fn load(&self, items: Vec<HistoryItem>) -> Output<Vec<HistoryItem<Salvaged>>> {
         let hold = feed::hold_items(&self.budget, &items);
         let batches = into_batches(items.into_iter().map(Salvage).collect());
-        hold(self.store.load_batches(&self.budget, batches).boxed())
+        let budget = self.budget.clone();
+        let wait = move |batch| wait_to_encode(budget.clone(), batch);
+        hold(self.store.load_batches(&self.budget, batches).and_then(wait).boxed())
     }
+}
+
+/// A control character takes six bytes in JSON, but a reader was admitted for one. It waits at the
+/// highest limit: the readers that wait here hold memory, and may fill the lower ones.
+async fn wait_to_encode(
+    budget: Budget,
+    batch: Vec<HistoryItem<Salvaged>>,
+) -> Result<Vec<HistoryItem<Salvaged>>, StoreError> {
+    if values_len(&batch) > LARGE_BATCH_BYTES {
+        let budget = budget.with_class(Class::Critical);
+        let waited = timeout(STREAM_READ_TIMEOUT, budget.wait_for_memory()).await;
+        waited.unwrap_or(Err(Exhausted(Resource::Memory)))?;
+    }
+    Ok(batch)
 }
 
 struct Lines {
@@ -201,7 +217,6 @@ struct Lines {
     omitted: BTreeMap<Index, u64>,
     /// How many items the current line lacks.
     left: usize,
-    budget: Budget,
     framing: Framing,
     view: View,
 }
@@ -213,9 +228,6 @@ impl Lines {
             self.view.check(item)?;
             self.write_item(&mut text, item);
         }
-        // A control character takes six bytes. This reader was admitted for only one.
-        let excess = text.len().saturating_sub(2 * values_len(items) + METADATA_MAX_BYTES);
-        drop(self.budget.acquire(excess)?);
         Ok(text.into())
     }
 
