@@ -270,8 +270,10 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::AmbiguousAge`] if this node's clock or the leader's is wrong.
-    pub fn unix_ms_ago(&self, age: Duration) -> Result<u64, StoreError> {
-        match self.inner.consensus.disks.clock_skew() {
+    pub async fn unix_ms_ago(&self, age: Duration, deadline: Instant) -> Result<u64, StoreError> {
+        let skew = timeout_at(deadline, self.inner.consensus.disks.clock_skew()).await;
+        let reason = || "this node has not compared its clock with the leader's yet".to_owned();
+        match skew.map_err(|_| StoreError::ReadTimeout { reason: reason() })? {
             Some(skew) => Err(StoreError::AmbiguousAge(skew)),
             None => Ok(self.wall_unix_ms().saturating_sub(whole_ms(age))),
         }

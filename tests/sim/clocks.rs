@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bitacora_os::fake::TearPolicy;
 use bitacora_state::StateView;
 
 use crate::gray_failures::{Checked, SETUP_TIMEOUT, ensure, send};
@@ -41,6 +42,7 @@ impl Simulation {
         self.expect_reads(nodes, [200, 409, 200]).await?;
         self.wait_until(TWO_POLLS, |_| false).await;
         self.expect_reads(nodes, [200, 409, 200]).await?;
+        self.restart_and_read(follower).await?;
         self.hosts[follower].jump_clock(-HOUR_MS);
         self.expect_reads(nodes, [200, 200, 200]).await?;
         self.wait_until(TWO_POLLS, |_| false).await;
@@ -53,6 +55,18 @@ impl Simulation {
         self.expect_reads(nodes, [200, 200, 200]).await?;
         self.cut_while_clocks_are_behind(leader).await?;
         self.elect_a_wrong_clock(leader, follower).await
+    }
+
+    /// The node is ready before the leader's first poll.
+    async fn restart_and_read(&mut self, node: usize) -> Checked {
+        self.kill_node(node, TearPolicy::Everything).await;
+        self.start_node(node);
+        self.wait_until(SETUP_TIMEOUT, |run| {
+            run.status(node).is_some_and(|it| it.leader.is_some())
+        })
+        .await;
+        let status = send(&self.net, node, "GET", "/v1/kv/recent?at=1s", String::new()).await;
+        ensure(status != 200, "a node with a wrong clock accepts an age after its start")
     }
 
     async fn elect_a_wrong_clock(&mut self, leader: usize, follower: usize) -> Checked {

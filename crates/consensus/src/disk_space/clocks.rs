@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use bitacora_os::lock;
 use bitacora_types::whole_ms;
+use tokio::time::{Instant, sleep};
 
-use super::DiskSpaceMonitor;
+use super::{DiskSpaceMonitor, PEER_POLL_INTERVAL, POLL_INTERVAL};
 use crate::followers::{ClockSkew, LeaderClock};
 use crate::status::{Member, Role, Status};
 
@@ -32,17 +33,30 @@ impl DiskSpaceMonitor {
         status.members.iter().filter(|member| member.is_voter).filter_map(clock).collect()
     }
 
-    /// Why this node's wall clock cannot tell the age of a record. `None` also until the first poll.
-    pub fn clock_skew(&self) -> Option<ClockSkew> {
-        let status = self.raft.status();
-        let own = &self.raft.context().os.clock;
+    /// Why this node's wall clock cannot tell the age of a record. After a start, it waits for the first
+    /// poll if there is a leader. Without one, the clock is trusted.
+    pub async fn clock_skew(&self) -> Option<ClockSkew> {
+        let deadline = Instant::now() + 2 * PEER_POLL_INTERVAL;
+        loop {
+            let status = self.raft.status();
+            if let Some(clock) = self.known_leader_clock(&status) {
+                return clock.skew(self.raft.context().os.clock.wall_unix_ms());
+            }
+            if status.leader.is_none() || Instant::now() >= deadline {
+                return None;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn known_leader_clock(&self, status: &Status) -> Option<LeaderClock> {
         // A new leader knows no other clock yet, except that of the previous leader.
-        if status.role == Role::Leader && self.voter_clocks(&status).len() >= status.quorum {
-            return self.leader_clock(&status).skew(own.wall_unix_ms());
+        if status.role == Role::Leader && self.voter_clocks(status).len() >= status.quorum {
+            return Some(self.leader_clock(status));
         }
         let PolledClock { clock, received } = (*lock(&self.polled_clock))?;
-        let elapsed_ms = whole_ms(own.monotonic().saturating_sub(received));
-        clock.skew(own.wall_unix_ms().saturating_sub(elapsed_ms))
+        let elapsed = self.raft.context().os.clock.monotonic().saturating_sub(received);
+        Some(LeaderClock { unix_ms: clock.unix_ms.saturating_add(whole_ms(elapsed)), ..clock })
     }
 
     pub(super) fn leader_clock(&self, status: &Status) -> LeaderClock {

@@ -106,8 +106,8 @@ pub(crate) struct ReadOptions {
     /// Read the state after this entry, not the current one. Each node that has applied the entry
     /// gives the same response.
     pub at: Option<Index>,
-    /// Milliseconds since 1970. [`wait_until_fresh`] sets `at` to the index of this time.
-    at_unix_ms: Option<u64>,
+    /// A time or an age. [`wait_until_fresh`] sets `at` to its index.
+    at_time: Option<Moment>,
 }
 
 impl ReadOptions {
@@ -122,12 +122,12 @@ impl ReadOptions {
                           or remove max_staleness";
             return Err(ApiError::new(ErrorCode::BadParameter, detail));
         }
-        let (at, at_unix_ms) = match Moment::take_past(context, "at")? {
+        let (at, at_time) = match Moment::take_past(context, "at")? {
             None => (None, None),
             Some(Moment::Index(index)) => (Some(index), None),
-            Some(Moment::Time(first, _)) => (None, Some(first)),
+            Some(time) => (None, Some(time)),
         };
-        Ok(Self { consistency, max_staleness, min_index, at, at_unix_ms })
+        Ok(Self { consistency, max_staleness, min_index, at, at_time })
     }
 }
 
@@ -375,17 +375,10 @@ pub(crate) async fn wait_until_fresh(
     let consistency = ensure_fresh(context, options).await?;
     // The token may have become invalid before this node was up to date.
     context.access.revalidate(app)?;
-    let at = match options.at_unix_ms {
+    let at = match options.at_time {
         None => options.at,
-        Some(unix_ms) => {
-            let find = move |store: &Store| store.index_at(unix_ms);
-            Some(
-                app.store
-                    .run_blocking(&context.budget, context.deadline, find)
-                    .await?
-                    .map_err(StoreError::from)?,
-            )
-        }
+        // Boxed: keeps the future of other reads small.
+        Some(time) => Some(Box::pin(time.index_at(context)).await?),
     };
     failed.disarm();
     Ok(ReadOptions { consistency, at, ..options })

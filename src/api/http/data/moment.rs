@@ -1,5 +1,7 @@
 //! A point in the history, as a parameter: an index, a time, a date or an age.
 
+use std::time::Duration;
+
 use bitacora_os::clock::{parse_rfc3339, rfc3339};
 use bitacora_state::CLOCK_SKEW_MAX_MS;
 use bitacora_types::{Index, parse_duration};
@@ -7,7 +9,7 @@ use bitacora_types::{Index, parse_duration};
 use crate::api::common::error::ApiError;
 use crate::api::http::extract::Context;
 use crate::api::http::params;
-use crate::store::{Store, StoreError};
+use crate::store::{ReadError, Store, StoreError};
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -16,6 +18,7 @@ pub(super) enum Moment {
     Index(Index),
     /// The first and the last millisecond since 1970 of a day in UTC, a second or a millisecond.
     Time(u64, u64),
+    Age(Duration),
 }
 
 impl Moment {
@@ -26,8 +29,7 @@ impl Moment {
             return Ok(Some(Self::Index(Index::new(index))));
         }
         if let Ok(age) = parse_duration(&text) {
-            let unix_ms = context.app.store.unix_ms_ago(age)?;
-            return Ok(Some(Self::Time(unix_ms, unix_ms)));
+            return Ok(Some(Self::Age(age)));
         }
         Self::parse_time(&text).map(Some).ok_or_else(|| {
             let expected = "an index, an age like 10m, a date like 2026-12-31, or a time like \
@@ -58,27 +60,42 @@ impl Moment {
             .or_else(|| parse_rfc3339(&format!("{text}T00:00:00Z")).map(lasting(DAY_MS)))
     }
 
-    /// The first entry that is not before this moment.
-    pub(super) async fn first_index(self, context: &Context) -> Result<Index, StoreError> {
-        let Context { app, budget, deadline, .. } = context;
+    /// An index at which the keys were as at the beginning of this moment.
+    pub(super) async fn index_at(self, context: &Context) -> Result<Index, StoreError> {
         match self {
             Self::Index(index) => Ok(index),
-            Self::Time(first, _) => {
-                let find = move |store: &Store| store.index_from(first);
-                Ok(app.store.run_blocking(budget, *deadline, find).await??)
-            }
+            Self::Time(first, _) => search(context, first, Store::index_at).await,
+            Self::Age(age) => search(context, ago(context, age).await?, Store::index_at).await,
+        }
+    }
+
+    /// The first entry that is not before this moment.
+    pub(super) async fn first_index(self, context: &Context) -> Result<Index, StoreError> {
+        match self {
+            Self::Index(index) => Ok(index),
+            Self::Time(first, _) => search(context, first, Store::index_from).await,
+            Self::Age(age) => search(context, ago(context, age).await?, Store::index_from).await,
         }
     }
 
     /// The first entry after this moment.
     pub(super) async fn index_after(self, context: &Context) -> Result<Index, StoreError> {
-        let Context { app, budget, deadline, .. } = context;
         match self {
             Self::Index(index) => Ok(index.next()),
-            Self::Time(_, last) => {
-                let find = move |store: &Store| store.index_after(last);
-                Ok(app.store.run_blocking(budget, *deadline, find).await??)
-            }
+            Self::Time(_, last) => search(context, last, Store::index_after).await,
+            Self::Age(age) => search(context, ago(context, age).await?, Store::index_after).await,
         }
     }
+}
+
+async fn ago(context: &Context, age: Duration) -> Result<u64, StoreError> {
+    context.app.store.unix_ms_ago(age, context.deadline).await
+}
+
+async fn search(
+    Context { app, budget, deadline, .. }: &Context,
+    unix_ms: u64,
+    find: fn(&Store, u64) -> Result<Index, ReadError>,
+) -> Result<Index, StoreError> {
+    Ok(app.store.run_blocking(budget, *deadline, move |store| find(store, unix_ms)).await??)
 }
