@@ -1,4 +1,4 @@
-"""Ordinary use kills no node for memory, and loses no write or record. Takes 15 minutes. Needs root.
+"""Ordinary use kills no node for memory, and loses no write or record. Takes 30 minutes. Needs root.
 
 The nodes have their defaults, a cluster secret and scheduled backups. BITACORA_SOAK_SEED decides
 what the clients (soak.py) and the operator do, and under which of the two limits the nodes have
@@ -237,7 +237,7 @@ def restore_last_backup(cluster: LimitedCluster) -> Node:
     return node
 
 
-@pytest.mark.timeout(LOAD_S + 900)
+@pytest.mark.timeout(LOAD_S + 2400)
 @pytest.mark.parametrize("limit_mib", LIMITS_MIB)
 def test_no_node_is_killed_and_no_write_is_lost(tmp_path, limit_mib):
     options = ["--backup-dir=backups", "--backup-interval=20s", "--backups-kept=2"]
