@@ -335,8 +335,9 @@ mod tests {
     #[cfg(target_os = "linux")]
     fn kill_tree_kills_all_descendants() {
         use std::io::{BufRead, BufReader};
+        // The last descendant prints the line, so none is forked during the kill.
         let mut root = std::process::Command::new("sh")
-            .args(["-c", "sh -c 'echo $$; sleep 1000; true'; true"])
+            .args(["-c", r#"sh -c 'sh -c "echo $$; exec sleep 1000"; true'; true"#])
             .stdout(std::process::Stdio::piped())
             .spawn()
             .unwrap();
