@@ -312,7 +312,8 @@ impl State {
             record.beyond_repair = record.id;
         }
         let may_be_fenced = record.beyond_repair == record.id;
-        if let Some(reason) = divergence.describe().filter(|_| !may_dispute && !may_be_fenced) {
+        let may_diverge = may_dispute || may_be_fenced;
+        if !may_diverge && let Some(reason) = divergence.describe() {
             self.report_violation(format!("{node} falsely reports a divergence: {reason}"));
         }
         let Some(applied) = applied else { return };

@@ -254,8 +254,10 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let is_charged = self.amount > 0 || self.overdrawn_bytes > 0;
-        let Some(account) = self.account.as_ref().filter(|_| is_charged) else { return };
+        if self.amount == 0 && self.overdrawn_bytes == 0 {
+            return;
+        }
+        let Some(account) = &self.account else { return };
         let mut ledger = account.ledger();
         ledger.overdrawn_bytes -= self.overdrawn_bytes;
         ledger.subtract(account.0.id, self.pool, self.amount);

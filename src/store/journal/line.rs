@@ -31,7 +31,8 @@ pub(super) struct WriteLine {
 impl WriteLine {
     /// Adds further changes of its entry.
     pub(super) fn extend(&mut self, changes: &[KeyChange<KeyEntry>]) {
-        if let Some(first) = changes.first().filter(|_| self.time.is_empty()) {
+        let Some(first) = changes.first() else { return };
+        if self.time.is_empty() {
             self.index = first.index.get();
             self.time = rfc3339(first.header.wall_unix_ms);
         }
