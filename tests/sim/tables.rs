@@ -25,9 +25,8 @@ fn read_values(view: &StateView) -> Result<(), ReadError> {
 
 /// Garbage collection is most likely to be wrong about the oldest changes.
 fn read_oldest_changes(view: &StateView) -> Result<(), ReadError> {
-    let (changes, _) =
-        view.changes(view.history_start(), &KeyRange::all(), usize::MAX, usize::MAX)?;
-    changes.load(view.values()).map(drop)
+    let page = view.change_page(view.history_start(), &KeyRange::all(), usize::MAX, usize::MAX)?;
+    page.changes.load(view.values()).map(drop)
 }
 
 impl Simulation {

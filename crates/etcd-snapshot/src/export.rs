@@ -4,8 +4,9 @@ use std::io::{self, Write};
 
 use aws_lc_rs::digest;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_state::{KeyChange, ReadError, StateView};
+use bitacora_state::{ReadError, StateView};
 use bitacora_types::{Index, IndexEntry, Key, LeaseId};
+use itertools::{Either, Itertools};
 use prost::Message;
 
 use crate::bbolt::{Layout, Record, Writer, write_header};
@@ -25,10 +26,11 @@ pub struct Export {
 
 fn deleted_keys(view: &StateView, revision: Index) -> Result<Vec<Key>, ReadError> {
     let page = view.change_page(revision, &KeyRange::all(), 0, 0)?;
-    let large = page.large.into_iter().flat_map(|index| view.record_changes(index));
-    let changes = page.changes.into_iter().map(Ok).chain(large);
-    let deleted = |change: KeyChange| change.after.is_none().then_some(change.key);
-    changes.filter_map(|change| change.map(deleted).transpose()).collect()
+    let changes = match page.large {
+        Some(index) => Either::Left(view.record_changes(index)),
+        None => Either::Right(page.changes.into_iter().map(Ok)),
+    };
+    changes.filter_ok(|change| change.after.is_none()).map_ok(|change| change.key).collect()
 }
 
 impl Export {

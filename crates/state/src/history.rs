@@ -38,14 +38,6 @@ pub struct ChangePage {
     pub next: Index,
 }
 
-#[derive(Clone, Copy)]
-struct PageLimits {
-    limit: usize,
-    max_bytes: usize,
-    /// The memory of the changes of one entry.
-    record_max_bytes: usize,
-}
-
 impl ChangePage {
     const fn new(changes: Vec<KeyChange>, next: Index) -> Self {
         Self { changes, large: None, next }
@@ -145,43 +137,17 @@ impl StateView {
         self
     }
 
-    /// The changes of a range of keys from the entry `from` on, and the index to continue at. Scans
-    /// `limit` changes, or finds `max_bytes`, and a few more so that no entry is split.
-    pub fn changes(
-        &self,
-        from: Index,
-        keys: &KeyRange,
-        limit: usize,
-        max_bytes: usize,
-    ) -> Result<(Vec<KeyChange>, Index), ReadError> {
-        let page = self.scan_changes(
-            from,
-            keys,
-            PageLimits { limit, max_bytes, record_max_bytes: usize::MAX },
-        )?;
-        Ok((page.changes, page.next))
-    }
-
-    /// Like [`Self::changes`], but its memory is bounded also if an entry is large.
+    /// The changes of a range of keys from the entry `from` on. Scans `limit` changes, or finds
+    /// `max_bytes`, and a few more so that no entry is split. A large entry is a page of its own.
+    ///
+    /// # Errors
+    /// [`ReadError::Compacted`] if `from` is before the history, or a table cannot be read.
     pub fn change_page(
         &self,
         from: Index,
         keys: &KeyRange,
         limit: usize,
         max_bytes: usize,
-    ) -> Result<ChangePage, ReadError> {
-        self.scan_changes(
-            from,
-            keys,
-            PageLimits { limit, max_bytes, record_max_bytes: LARGE_RECORD_BYTES },
-        )
-    }
-
-    fn scan_changes(
-        &self,
-        from: Index,
-        keys: &KeyRange,
-        PageLimits { limit, max_bytes, record_max_bytes }: PageLimits,
     ) -> Result<ChangePage, ReadError> {
         self.check_retained(from)?;
         if from >= self.changes.changes_end {
@@ -215,7 +181,7 @@ impl StateView {
             }
             bytes = bytes.saturating_add(item.content_bytes());
             record_bytes += item.memory_len();
-            if record_bytes > record_max_bytes {
+            if record_bytes > LARGE_RECORD_BYTES {
                 found.truncate(found.partition_point(|change| change.index < last));
                 let alone =
                     ChangePage { changes: Vec::new(), large: Some(last), next: last.next() };

@@ -202,9 +202,12 @@ impl StateView {
         &self,
         index: Index,
     ) -> impl Iterator<Item = Result<KeyChange, ReadError>> {
-        let read = move |from| self.record_piece(index, from, |_| true);
-        let pieces = std::iter::successors(Some(read(None)), move |last| {
-            Some(read(Some(last.as_ref().ok()?.next?)))
+        let first = self.record_piece(index, None, |_| true);
+        let pieces = std::iter::successors(Some(first), move |previous| match previous {
+            Ok(RecordPiece { next: Some(next), .. }) => {
+                Some(self.record_piece(index, Some(*next), |_| true))
+            }
+            Ok(_) | Err(_) => None,
         });
         pieces.map_ok(|piece| piece.items).flatten_ok().filter_map_ok(HistoryItem::into_change)
     }

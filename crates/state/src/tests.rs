@@ -1200,6 +1200,27 @@ fn any_history() -> impl Strategy<Value = Vec<Option<Proposal>>> {
     vec((entry, option::weighted(0.2, any_token())).prop_map(by), 0..40)
 }
 
+/// Reads pages that scan `limit` changes each, and large entries in pieces.
+fn changes_since(
+    view: &StateView,
+    mut from: Index,
+    keys: &KeyRange,
+    limit: usize,
+) -> Vec<KeyChange> {
+    let mut changes = Vec::new();
+    while from < view.next_index() {
+        let page = view.change_page(from, keys, limit, limit).unwrap();
+        assert!(page.next > from);
+        changes.extend(page.changes);
+        if let Some(large) = page.large {
+            let all = view.record_changes(large).map(Result::unwrap);
+            changes.extend(all.filter(|change| keys.contains(&change.key)));
+        }
+        from = page.next;
+    }
+    changes
+}
+
 proptest! {
     #[test]
     fn the_state_agrees_with_a_naive_model(history in vec(any_entry(), 0..40)) {
@@ -1298,12 +1319,11 @@ proptest! {
             prop_assert_eq!(range, then.range(&keys).map(borrowed).collect::<Vec<_>>());
             let matching = now.recent_items(index, 0).unwrap().filter_map(HistoryItem::as_change);
             let matching = matching.filter(|it| keys.contains(&it.key));
-            let (indexed, _) = now.changes(index, &keys, usize::MAX, usize::MAX).unwrap();
+            let indexed = changes_since(now, index, &keys, usize::MAX);
             prop_assert!(matching.eq(&indexed), "KC3");
             let before = place.checked_sub(1).map(|place| &seen[place]);
-            let (changes, next) = now.changes(index, &KeyRange::prefix(vec![]), 1, 1).unwrap();
+            let changes = changes_since(now, index, &KeyRange::all(), 1);
             let changes: Vec<_> = changes.iter().filter(|change| change.index == index).collect();
-            prop_assert!(next > index);
             let scan = RecordScan { indexes: index..index.next(), is_reverse: place % 2 == 0, keys: None, limit: 1, detail: Detail::Whole };
             let record = now.records(&scan, |_| true).unwrap().items;
             prop_assert!(record.iter().filter_map(HistoryItem::as_change).eq(changes.iter().copied()));

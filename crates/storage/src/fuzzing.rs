@@ -74,7 +74,7 @@ pub fn fuzz_tables(input: &[u8]) {
     }
     for (index, keys) in (0..4).map(Index::new).zip([KeyRange::all(), (&key).into()].iter().cycle())
     {
-        let _ = view.changes(index, keys, 9, 999).map(|(changes, _)| changes.load(view.values()));
+        let _ = view.change_page(index, keys, 9, 999).map(|page| page.changes.load(view.values()));
         let _ = view.range_at(index, keys).map(|found| found.take(99).count());
         let _ = (view.key_history(&key, index).take(99).count(), view.index_at(index.get(), 0));
     }

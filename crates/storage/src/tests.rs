@@ -115,10 +115,10 @@ fn all_changes(
 ) -> Result<Vec<KeyChange<KeyEntry>>, ReadError> {
     let mut all = Vec::new();
     while from < view.next_index() {
-        let (page, next) = view.changes(from, keys, 7, usize::MAX)?;
-        assert!(next > from);
-        all.extend(page.load(view.values())?);
-        from = next;
+        let page = view.change_page(from, keys, 7, usize::MAX)?;
+        assert!(page.next > from && page.large.is_none());
+        all.extend(page.changes.load(view.values())?);
+        from = page.next;
     }
     Ok(all)
 }
