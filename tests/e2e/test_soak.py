@@ -1,4 +1,4 @@
-"""Ordinary use kills no node for memory, and loses no write or record. Takes 30 minutes. Needs root.
+"""Ordinary use kills no node for memory, and loses no write or record. Takes 45 minutes. Needs root.
 
 The nodes have their defaults, a cluster secret and scheduled backups. BITACORA_SOAK_SEED decides
 what the clients (soak.py) and the operator do, and under which of the two limits the nodes have
