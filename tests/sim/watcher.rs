@@ -283,6 +283,16 @@ fn key(item: &Value) -> String {
     item["key"].as_str().unwrap().to_owned()
 }
 
+/// An item as a node shows it that cannot read its value.
+fn as_damaged(mut item: Value) -> Value {
+    let fields = item.as_object_mut().unwrap();
+    for name in ["value", "value_base64", "content_type"] {
+        fields.remove(name);
+    }
+    fields.insert("damaged".to_owned(), true.into());
+    item
+}
+
 /// Applies the changes of one entry. Returns the first mismatch.
 fn change(keys: &mut Keys, changes: &[Value], index: u64) -> Option<String> {
     for change in changes {
@@ -296,6 +306,10 @@ fn change(keys: &mut Keys, changes: &[Value], index: u64) -> Option<String> {
             keys.insert(key, item.into())
         } else {
             keys.remove(&key)
+        };
+        let before = match &prev {
+            Some(prev) if prev["damaged"] == true => before.map(as_damaged),
+            _ => before,
         };
         if prev != before && prev != Some(etcd::MAYBE_COMPACTED.into()) {
             return Some(format!("before it was {before:?}"));
