@@ -225,6 +225,7 @@ class Scenario:
         ):
             self.finish(self.bench(*arguments, seconds=5))
         logging.info("written and read")
+        self.force_flush(leader)
         self.send_unusual_requests(leader)
         self.kill_leader()
         self.pause_leader()
@@ -255,6 +256,15 @@ class Scenario:
 
         for node in self.nodes:
             threading.Thread(target=read, args=(node,), daemon=True).start()
+
+    def force_flush(self, leader):
+        """Small writes reach the tables with the next snapshot, before a flush is due."""
+
+        def write_and_count_flushes():
+            leader.request("/v1/kv/large", "PUT", bytes(200_000))
+            return leader.metric("bitacora_flush_duration_seconds_count")
+
+        eventually("a flush", write_and_count_flushes)
 
     def send_unusual_requests(self, leader):
         """Sends requests that are refused, rejected, late, forwarded or rare."""
