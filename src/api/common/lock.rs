@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bitacora_admission::{Budget, Class, Exhausted, Permit};
 use bitacora_state::command::{Command, Principal};
+use bitacora_types::TokenId;
 use tokio::time::Instant;
 
 use super::error::ApiError;
@@ -32,16 +33,17 @@ pub(crate) fn cleanup_deadline(app: &App) -> Instant {
     Instant::now() + if is_stopping { SHUTDOWN_GRACE } else { app.config.limits.request_timeout }
 }
 
-/// Proposes an idempotent command that removes a waiter. `principal` must not be the waiter's own,
-/// because its token may have expired.
+/// Proposes an idempotent command that removes a waiter. The command has the name of `waiter` as its
+/// author, but needs none of its rights: its token may have expired.
 pub(crate) async fn propose_cleanup(
     app: &App,
     budget: &Budget,
     command: &Command,
-    principal: Option<Principal>,
+    waiter: Option<Principal>,
     deadline: Instant,
 ) -> Result<Receipt, ApiError> {
     let budget = budget.with_class(Class::Critical);
+    let principal = waiter.map(|waiter| Principal { token: TokenId::ADMIN, ..waiter });
     let options =
         WriteOptions { budget, principal, acks: None, durable_on: None, trace: None, deadline };
     let routing =

@@ -12,10 +12,10 @@ use std::convert::Infallible;
 use std::pin::pin;
 
 use bitacora_admission::Class;
-use bitacora_state::command::{Command, Outcome, Principal};
+use bitacora_state::command::{Command, Outcome};
 use bitacora_tasks::OnError;
 use bitacora_telemetry::metrics::WriteOp;
-use bitacora_types::{Index, IndexEntry, Key, Right, TokenId, WriteId};
+use bitacora_types::{Index, IndexEntry, Key, Right, WriteId};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::Instrument as _;
@@ -218,10 +218,8 @@ impl<'a> Waiter<'a> {
         let Receipt { position, outcome, .. } = if let Some(put) = put {
             put.clone()
         } else {
-            // The id belongs to the client's name.
-            let owner = access.principal().map(|it| Principal { token: TokenId::ADMIN, ..it });
             let cancel = Command::Cancel { id: self.write_id.clone() };
-            propose_cleanup(app, budget, &cancel, owner, deadline).await?
+            propose_cleanup(app, budget, &cancel, access.principal(), deadline).await?
         };
         let Outcome::Put { previous } = outcome else { return Ok(WriteOutcome::NotApplied) };
         let (set_at, mut seen) = (position.index, position.index);
@@ -240,7 +238,10 @@ impl<'a> Waiter<'a> {
                 ahead = queue.into_iter().next();
             }
             let leave = dequeue_command(&self.key, set_at, ahead.as_ref());
-            seen = propose_cleanup(app, budget, &leave, None, deadline).await?.position.index;
+            seen = propose_cleanup(app, budget, &leave, access.principal(), deadline)
+                .await?
+                .position
+                .index;
             // Otherwise the client that was ahead may have left meanwhile.
             if ahead.is_none() {
                 return Ok(WriteOutcome::NotApplied);

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::Json;
 use axum::http::Uri;
-use bitacora_admission::{Budget, Permit};
+use bitacora_admission::Permit;
 use bitacora_api::{LockClient, LockQueue};
 use bitacora_state::command::Command;
 use bitacora_state::command::LOCK_VALUE_MAX_BYTES;
@@ -106,7 +106,7 @@ pub(crate) async fn acquire(
     // request must not release a lock that the client has acquired since.
     let cleanup = OnDrop::new(|| {
         if lease.is_none() {
-            let cleanup = dequeue(app.clone(), lock_request.lease, options.budget.clone(), permit);
+            let cleanup = dequeue(app.clone(), lock_request.lease, options.clone(), permit);
             app.tasks.spawn("lock-dequeue", OnError::Log, cleanup);
         }
     });
@@ -194,11 +194,12 @@ async fn enqueue(
 async fn dequeue(
     app: App,
     lease: LeaseId,
-    budget: Budget,
+    WriteOptions { budget, principal, .. }: WriteOptions,
     _permit: Permit,
 ) -> Result<(), Infallible> {
     let revoke = Command::Txn(vec![TxnOp::Revoke { lease, granted: None }].into());
-    let attempt = || propose_cleanup(&app, &budget, &revoke, None, cleanup_deadline(&app));
+    let attempt =
+        || propose_cleanup(&app, &budget, &revoke, principal.clone(), cleanup_deadline(&app));
     if attempt().await.is_err() {
         retry_cleanup(&app, attempt).await;
     }
