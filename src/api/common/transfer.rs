@@ -9,6 +9,7 @@ use std::io;
 use std::time::Duration;
 
 use bitacora_admission::{Budget, Class, Permit, WorkPermit};
+use bitacora_state::command::txn::KeyRange;
 use bitacora_types::Index;
 use bytes::Bytes;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
@@ -64,6 +65,7 @@ impl Transfer {
         encode: impl FnOnce(&mut ChunkSender<T>) -> Option<()> + Send + 'static,
     ) -> impl Stream<Item = io::Result<T>> + Send + 'static {
         let Self { app, access, permit, memory } = self;
+        app.caches.audit.log_if_download("backup", &access, &KeyRange::all());
         let (sender, mut receiver) = mpsc::channel(BUFFERED_CHUNKS);
         let retained = RetainedValues::new(&app.store, at);
         let deadline = Instant::now() + send_timeout(length);

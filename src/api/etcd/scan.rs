@@ -47,7 +47,10 @@ pub(super) fn can_read_inline(view: &StateView, ranges: &[RangeRequest]) -> bool
 
 pub(super) fn check_rights(call: &Call, ranges: &[RangeRequest]) -> Result<(), Status> {
     for range in ranges {
-        RequestedKeys(range.key_range()?).authorize_read(&call.access)?;
+        let keys = RequestedKeys(range.key_range()?).authorize_read(&call.access)?;
+        if !range.keys_only && !range.count_only {
+            call.app.caches.audit.log_if_download("range", &call.access, &keys);
+        }
     }
     Ok(())
 }

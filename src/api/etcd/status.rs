@@ -24,6 +24,7 @@ use super::errors::{
 use super::method::{Method, ResultKind};
 use super::proto::rpc::{self, Code, ErrorInfo};
 use super::translate::txn::InvalidRequest;
+use crate::api::common::auth::audit::EncodedError;
 use crate::api::common::error::{self, ApiError};
 use crate::api::common::headers::{GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS};
 use crate::store::{ErrorCode, ReadError, StoreError, WriteOutcome};
@@ -102,6 +103,7 @@ impl Status {
         *response.status_mut() = self.http_code;
         response.headers_mut().extend(self.cause.headers());
         response.headers_mut().insert(header::CONTENT_TYPE, encoding.content_type());
+        response.extensions_mut().insert(EncodedError(self.cause));
         response
     }
 

@@ -169,7 +169,10 @@ impl WatchStream {
         let key = if request.key.is_empty() { &[0][..] } else { &request.key };
         let keys =
             range::key_range(key, &request.range_end)?.validated().map_err(ApiError::from)?;
-        let keys = RequestedKeys(keys).authorize_read(&self.access)?;
+        let keys = RequestedKeys(keys).authorize_read(&self.access).inspect_err(|error| {
+            let audit = &self.app.caches.audit;
+            audit.log_if_denied(&axum::http::Method::POST, "/v3/watch", &self.access, error);
+        })?;
         let (revision, now) = self.app.store.revision();
         let refuse = |error: EtcdError| Ok(self.refused(error.to_string()));
         if request.start_revision < 0 {

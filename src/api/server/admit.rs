@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
-use axum::http::{HeaderName, header};
+use axum::http::{HeaderName, Method, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_admission::{Account, Budget, Class, Exhausted, Permit, Resource, Scheduled, Tenant};
 use bitacora_types::TokenName;
@@ -17,6 +17,7 @@ use http_body::{Frame, SizeHint};
 
 use crate::api::App;
 use crate::api::common::auth::access::Access;
+use crate::api::common::auth::audit;
 use crate::api::common::error::ApiError;
 use crate::api::common::headers::{FORWARDED_BY, FORWARDED_CLASS, FORWARDED_FOR};
 use crate::api::common::paths::PROPOSE_PATH;
@@ -40,28 +41,35 @@ pub(super) struct Client {
 pub(super) struct Admitted {
     access: Access,
     budget: Budget,
-    is_safe: bool,
+    method: Method,
+    route: &'static str,
     is_exempt: bool,
 }
 
-pub(super) fn attach_budget(app: &App, class: Class, request: &mut Request) -> Admitted {
+pub(super) fn attach_budget(
+    app: &App,
+    route: &'static str,
+    class: Class,
+    request: &mut Request,
+) -> Admitted {
     let access = Access::from_extensions(app, request.extensions());
-    let (tenant, is_safe) = (tenant(&access, request), request.method().is_safe());
+    let tenant = tenant(&access, request);
     let budget = match request.extensions().get() {
         Some(Client { account, .. }) => account.budget(tenant, class),
         None => app.admission.open_account(tenant.clone()).budget(tenant, class),
     };
     let is_exempt = MEMORY_EXEMPT_PATHS.contains(&request.uri().path());
     request.extensions_mut().insert(budget.clone());
-    Admitted { access, budget, is_safe, is_exempt }
+    Admitted { access, budget, method: request.method().clone(), route, is_exempt }
 }
 
 /// Runs a handler, or returns its refusal, within the share of the request's tenant.
 pub(super) async fn run(
     app: &App,
-    Admitted { access, budget, is_safe, is_exempt }: Admitted,
+    Admitted { access, budget, method, route, is_exempt }: Admitted,
     handling: Result<BoxFuture<'_, Response>, ApiError>,
 ) -> Response {
+    let is_safe = method.is_safe();
     let admit = if is_exempt { Budget::check_share } else { Budget::admit };
     // A write may have been proposed.
     let interrupted = |error: ApiError| {
@@ -80,6 +88,9 @@ pub(super) async fn run(
             },
             (Ok(handling), _) => handling.await,
         };
+        if let Some(error) = audit::response_error(&response) {
+            app.caches.audit.log_if_denied(&method, route, &access, error);
+        }
         charge_response(&budget, response).unwrap_or_else(|error| {
             // Clients take a 503 for a write that was not applied.
             let code = if is_safe { ErrorCode::Overloaded } else { ErrorCode::Timeout };

@@ -232,7 +232,8 @@ async fn serve(
             if is_message {
                 return handle(request).await;
             }
-            let admitted = admit::attach_budget(app, class.unwrap_or(Class::Regular), &mut request);
+            let admitted =
+                admit::attach_budget(app, route, class.unwrap_or(Class::Regular), &mut request);
             admit::run(app, admitted, refused.map_or_else(|| Ok(handle(request)), Err)).await
         });
         AssertUnwindSafe(respond).catch_unwind().instrument(traced.span.clone()).await

@@ -1,46 +1,102 @@
-//! Audit logging of refused requests and admin requests. Events contain the token's name, never the
-//! token itself.
+//! Audit logging of refused requests, downloads of all keys, and admin requests. Events contain the
+//! token's name, never the token itself.
 
 use std::net::IpAddr;
 use std::sync::Mutex;
 
 use axum::http::Method;
+use axum::response::Response;
 use bitacora_os::lock;
+use bitacora_state::command::txn::KeyRange;
+use bitacora_types::PrincipalName;
 use tokio::time::Instant;
 
-/// Rate limit for refusal events. Otherwise an unauthenticated client could fill the disk.
-const REFUSALS_PER_SECOND_MAX: u32 = 10;
+use super::access::Access;
+use crate::api::common::error::ApiError;
+use crate::store::ErrorCode;
+
+/// Rate limit for each kind of event. Otherwise a client could fill the disk.
+const LINES_PER_SECOND_MAX: u32 = 10;
 /// A client may invent a method of any length.
 const METHOD_MAX_CHARS: usize = 16;
 
-/// Counts the lines about refused requests in the current second.
+/// The limits are separate, so that a flood of refusals hides no download.
 #[derive(Default)]
-pub(crate) struct AuditLog(Mutex<Option<(Instant, u32)>>);
+pub(crate) struct AuditLog {
+    refusals: RateLimit,
+    downloads: RateLimit,
+}
+
+/// The error of a response that is not a problem document.
+#[derive(Clone)]
+pub(crate) struct EncodedError(pub ApiError);
 
 impl AuditLog {
     /// Logs a request that was refused because of its token or certificate. `token` is the name of
     /// its principal, if it has one.
     pub(crate) fn log_refusal(&self, method: &Method, route: &str, token: Option<&str>, why: &str) {
-        if self.admit_line() {
+        if self.refusals.admit_line() {
             let method = format!("{:.METHOD_MAX_CHARS$}", method.as_str());
             tracing::warn!(event = "refused", method, route, token, why, "a request was refused");
         }
     }
 
+    /// Logs an error if it says that the client lacks a right.
+    pub(crate) fn log_if_denied(
+        &self,
+        method: &Method,
+        route: &str,
+        access: &Access,
+        error: &ApiError,
+    ) {
+        if error.code() == ErrorCode::PermissionDenied {
+            let name = access.principal().map(|principal| principal.name);
+            self.log_refusal(
+                method,
+                route,
+                name.as_ref().map(PrincipalName::as_str),
+                error.detail(),
+            );
+        }
+    }
+
     /// Logs a connection that was refused or closed because of its client certificate.
     pub(crate) fn log_certificate_refusal(&self, address: IpAddr, token: Option<&str>, why: &str) {
-        if self.admit_line() {
+        if self.refusals.admit_line() {
             tracing::warn!(event = "refused", %address, token, why, "a connection was refused");
         }
     }
 
+    /// Logs a read of the values of `keys`, if these are all keys. `request` is its kind.
+    pub(crate) fn log_if_download(&self, request: &'static str, access: &Access, keys: &KeyRange) {
+        // No key is less than a zero byte, with which etcd's clients ask for all.
+        let is_all = keys.start.as_slice() <= [0].as_slice() && keys.end.is_none();
+        if is_all && self.downloads.admit_line() {
+            let name = access.principal().map(|principal| principal.name);
+            let token = name.as_ref().map(PrincipalName::as_str);
+            tracing::info!(event = "download", request, token, "a client reads all keys");
+        }
+    }
+}
+
+/// The error that a handler has returned, in either API.
+pub(crate) fn response_error(response: &Response) -> Option<&ApiError> {
+    let extensions = response.extensions();
+    extensions.get().or_else(|| extensions.get().map(|EncodedError(error)| error))
+}
+
+/// The start of the current second, and the number of its lines.
+#[derive(Default)]
+struct RateLimit(Mutex<Option<(Instant, u32)>>);
+
+impl RateLimit {
     fn admit_line(&self) -> bool {
         let now = Instant::now();
         let mut window = lock(&self.0);
         let is_current = |(since, _): &(Instant, u32)| (now - *since).as_secs() == 0;
         let (since, lines) = window.filter(is_current).unwrap_or((now, 0));
         *window = Some((since, lines.saturating_add(1)));
-        lines < REFUSALS_PER_SECOND_MAX
+        lines < LINES_PER_SECOND_MAX
     }
 }
 

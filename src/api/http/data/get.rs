@@ -262,6 +262,9 @@ pub(crate) async fn list(mut context: Context) -> Result<Response, ApiError> {
     let (limit, keys_only) = (params.limit()?, params.flag("keys_only", false)?);
     let has_folders = params.flag("folders", false)?;
     let Context { app, head, .. } = &context;
+    if !keys_only && !has_folders {
+        app.caches.audit.log_if_download("list", &context.access, &keys);
+    }
     let is_ndjson = !has_folders && params::accepts(&head.headers, "application/x-ndjson");
     let ReadOptions { consistency, at, .. } = wait_until_fresh(&context, options).await?;
     let query = ListQuery { keys, limit, folders_after: has_folders.then_some(prefix_len), at };

@@ -65,6 +65,9 @@ pub(crate) async fn watch(mut context: Context) -> Result<Response, ApiError> {
         None => None,
     };
     let Context { app, head, access, budget, .. } = context;
+    if with_state {
+        app.caches.audit.log_if_download("watch", &access, &keys);
+    }
     let framing = Framing::from_accept(&head.headers);
     let staleness = app.store.staleness();
     let name = format!("{keys:?} {with_prev} {framing:?}");
