@@ -83,7 +83,7 @@ fn golden_batches() -> Vec<(&'static str, Proposal)> {
             equals("vieja", Field::ModifyIndex, 42),
         ],
         then: vec![
-            TxnOp::Put { key: key("clave"), value: value(b"valor"), lease: None },
+            TxnOp::Put { key: key("clave"), value: value(b"valor"), expiry: Expiry::Never },
             TxnOp::Delete { keys: (&key("vieja")).into() },
         ],
         ..Txn::default()
@@ -113,8 +113,12 @@ fn golden_txns() -> Vec<(&'static str, Proposal)> {
             condition(one(), Relation::Greater, Operand::Integer(-5)),
         ],
         then: vec![
-            TxnOp::Put { key: key("clave"), value: value(b"nuevo"), lease: LeaseId::new(7) },
-            TxnOp::Put { key: key("otra"), value: value(b""), lease: None },
+            TxnOp::Put {
+                key: key("clave"),
+                value: value(b"nuevo"),
+                expiry: LeaseId::new(7).into(),
+            },
+            TxnOp::Put { key: key("otra"), value: value(b""), expiry: Expiry::Never },
             TxnOp::Grant { lease: LeaseId::new(7), ttl_ms: 10_000 },
             TxnOp::Revoke { lease: LeaseId::new(7).unwrap(), granted: Some(Index::new(42)) },
             TxnOp::Add { key: key("cuenta"), amount: -5 },
@@ -182,7 +186,7 @@ fn golden_tokens() -> Vec<(&'static str, Proposal)> {
 
 fn golden_compaction() -> Vec<(&'static str, Proposal)> {
     let then = vec![
-        TxnOp::Put { key: key("clave"), value: value(b"vieja"), lease: None },
+        TxnOp::Put { key: key("clave"), value: value(b"vieja"), expiry: Expiry::Never },
         TxnOp::Update { key: key("clave"), value: Some(value(b"nueva")), lease: None },
         TxnOp::Update { key: key("clave"), value: None, lease: Some(None) },
         TxnOp::Compact { before: Index::new(5) },
@@ -196,7 +200,7 @@ fn golden_compaction() -> Vec<(&'static str, Proposal)> {
 
 /// The changes are not in the order of their keys.
 fn golden_branches() -> Vec<(&'static str, Proposal)> {
-    let put = |name| TxnOp::Put { key: key(name), value: value(b"valor"), lease: None };
+    let put = |name| TxnOp::Put { key: key(name), value: value(b"valor"), expiry: Expiry::Never };
     let then = vec![put("z"), TxnOp::Branch(vec![put("a")].into())];
     let undo = Txn { kind: TxnKind::Undo(Index::new(7)), ..Txn::default() };
     vec![
@@ -227,6 +231,13 @@ fn golden_retention() -> (&'static str, Proposal) {
     ("proposal-retention.bin", proposal(Command::Retention(retention)))
 }
 
+/// Format 14.
+fn golden_ttl_in_txn() -> (&'static str, Proposal) {
+    let expiry = Expiry::After { ttl_ms: 30_000 };
+    let put = TxnOp::Put { key: key("sesión"), value: value(b"abierta"), expiry };
+    ("proposal-txn-ttl.bin", proposal(Command::Txn(vec![put].into())))
+}
+
 fn golden_state() -> State {
     state_after(format_12_proposals())
 }
@@ -242,7 +253,9 @@ fn state_after(proposals: impl Iterator<Item = (&'static str, Proposal)>) -> Sta
 }
 
 fn all_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
-    format_12_proposals().chain(golden_declarations()).chain([golden_retention()])
+    format_12_proposals()
+        .chain(golden_declarations())
+        .chain([golden_retention(), golden_ttl_in_txn()])
 }
 
 fn format_12_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {

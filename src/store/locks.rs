@@ -108,7 +108,8 @@ impl Store {
             operand: Operand::Number(Field::Version, 0),
         };
         let grant = request.ttl_ms.map(|ttl_ms| TxnOp::Grant { lease, ttl_ms });
-        let put = TxnOp::Put { key: key.clone(), value: request.value.clone(), lease };
+        let put =
+            TxnOp::Put { key: key.clone(), value: request.value.clone(), expiry: lease.into() };
         let then = grant.into_iter().chain([put]).collect();
         let txn = Txn { conditions: vec![is_new], then, ..Txn::default() };
         self.write(&Command::Txn(txn), &options).await?;

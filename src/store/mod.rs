@@ -55,7 +55,7 @@ pub use self::read::{Consistency, ListPage, ListQuery, ReadOutput};
 pub use self::retained::RetainedValues;
 pub use self::subscriptions::{Subscriber, SubscriptionId, Topic};
 pub use self::tokens::GRACE_DEFAULT;
-pub use self::undo::{Undo, UndoError};
+pub use self::undo::{LeaseConflict, Revert, Undo, UndoError};
 pub use self::write::{Acks, Receipt, VoterAck, WriteOptions, rejection_error};
 pub use bitacora_consensus::archive::backup::{Backup, verify_chunks};
 pub use bitacora_consensus::followers::{

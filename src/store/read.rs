@@ -93,6 +93,8 @@ pub struct ListPage {
     pub items: Vec<(Key, IndexEntry)>,
     /// The TTL in milliseconds of each lease of these keys.
     pub ttls_ms: BTreeMap<LeaseId, u64>,
+    /// Those of these leases that `ttl=` has created.
+    pub implicit_leases: Vec<LeaseId>,
     /// The prefix of each folder, and the number of its keys.
     pub folders: Vec<(Vec<u8>, u64)>,
     /// The first key of the next page; `None` on the last page.
@@ -144,6 +146,9 @@ fn page<'a>(
             bytes += entry.value_len();
             let ttl_ms = view.lease_ttl_ms(&key, &entry, query.at.unwrap_or_default())?;
             page.ttls_ms.extend(entry.metadata().lease.zip(ttl_ms));
+            if view.has_implicit_lease(&key, &entry)? {
+                page.implicit_leases.extend(entry.metadata().lease);
+            }
             page.items.push((key.into_owned(), entry.into_owned()));
         }
     }

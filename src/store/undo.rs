@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bitacora_admission::{Budget, Permit};
 use bitacora_os::clock::rfc3339;
 use bitacora_state::command::txn::{Condition, Field, Operand, Relation, Txn, TxnKind, TxnOp};
-use bitacora_state::command::{Command, Denied};
+use bitacora_state::command::{Command, Denied, Expiry};
 use bitacora_state::{Action, Detail, HistoryItem, KeyChange, RecordHeader, RecordScan, StateView};
-use bitacora_types::{Index, IndexEntry, Key, LeaseId, Right};
+use bitacora_types::{Index, IndexEntry, Key, LeaseId, Right, Value};
 use tokio::time::Instant;
 
 use super::{Store, StoreError};
@@ -17,6 +17,8 @@ use super::{Store, StoreError};
 const KEYS_MAX: usize = 2048;
 /// The bytes of these two, besides the key and the value.
 const KEY_OVERHEAD_BYTES: usize = 48;
+/// A `rollback` command names more keys than this by their prefix.
+const NAMED_KEYS_MAX: usize = 20;
 
 /// Why a record cannot be undone.
 #[derive(Debug, thiserror::Error)]
@@ -26,78 +28,107 @@ pub enum UndoError {
     #[error("{} has undone it already, at index {}", .0.author.as_str(), .0.position.index)]
     Undone(Arc<RecordHeader>),
     #[error(
-        "{} has changed {:?} since, at index {} ({}). To see all changes: bitacora log --diff --key={}",
-        .by.author.as_str(), .key.to_string_lossy(), .by.position.index, rfc3339(.by.wall_unix_ms),
-        shell_quote(&.key.to_string_lossy())
+        "{} has changed {:?} since, at index {} ({}). Undo the later writes first, or roll back. \
+         {rollback}",
+        .by.author.as_str(), .key.to_string_lossy(), .by.position.index, rfc3339(.by.wall_unix_ms)
     )]
-    Changed { key: Key, by: Arc<RecordHeader> },
+    Changed { key: Key, by: Arc<RecordHeader>, rollback: String },
+    #[error("{:?} {why}. A rollback skips this key, and can put back others. {rollback}", .key.to_string_lossy())]
+    Leased { key: Key, why: LeaseConflict, rollback: String },
     #[error(
-        "{:?} had lease {lease}, which has ended. Set the key with a new lease. For its value: \
-         bitacora get --at {before} -- {}",
-        .key.to_string_lossy(), shell_quote(&.key.to_string_lossy())
+        "one transaction has at most {KEYS_MAX} keys and {max_bytes} bytes, but a rollback works in \
+         batches. {rollback}"
     )]
-    LeaseEnded { key: Key, lease: LeaseId, before: Index },
-    #[error(
-        "{:?} is a place in the queue of a lock, which only its client takes and releases",
-        .0.to_string_lossy()
-    )]
-    Lock(Key),
-    #[error(
-        "one transaction has at most {KEYS_MAX} keys and {max_bytes} bytes. This puts {} back, and so \
-         also reverts later writes: bitacora export --at {before} -- {} | bitacora import - --prune",
-        if .prefix.is_empty() { "all keys of the cluster" } else { "the whole prefix" },
-        shell_quote(.prefix)
-    )]
-    TooLarge { max_bytes: u64, before: Index, prefix: String },
+    TooLarge { max_bytes: u64, rollback: String },
     #[error("one of its keys has changed meanwhile, or an earlier attempt was refused")]
     Rejected,
+}
+
+/// Why the lease of a key prevents an undo.
+#[derive(Debug, thiserror::Error)]
+pub enum LeaseConflict {
+    #[error("had lease {0}, which has ended")]
+    Ended(LeaseId),
+    #[error("would move from lease {from} to lease {to}")]
+    Moved { from: LeaseId, to: LeaseId },
+    #[error("is a place in the queue of a lock")]
+    Lock,
 }
 
 fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
+/// The longest beginning of these bytes that is one word, which a terminal shows as it is.
+fn printable_start(bytes: &[u8]) -> &str {
+    let text = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    text.split(|c: char| !c.is_alphanumeric() && !c.is_ascii_graphic()).next().unwrap_or_default()
+}
+
 /// The transaction that reverts a record.
 pub struct Undo {
     index: Index,
-    /// Those of the record.
-    pub changes: Vec<KeyChange>,
-    operations: Vec<TxnOp>,
+    pub reverts: Vec<Revert>,
     _permit: Option<Permit>,
+}
+
+/// What an undo does to one key.
+pub struct Revert {
+    pub key: Key,
+    /// `None` if the key does not exist now.
+    pub current: Option<IndexEntry>,
+    operation: TxnOp,
+}
+
+impl Revert {
+    /// The value that the key gets; `None` if it is deleted.
+    pub const fn value(&self) -> Option<&Value> {
+        match &self.operation {
+            TxnOp::Put { value, .. } => Some(value),
+            TxnOp::Update { value, .. } => value.as_ref(),
+            _ => None,
+        }
+    }
+
+    fn is_unchanged(&self) -> Condition {
+        // The index of a missing key is 0.
+        let index = self.current.as_ref().map_or(0, |entry| entry.metadata().modify_index.get());
+        Condition {
+            keys: (&self.key).into(),
+            relation: Relation::Equal,
+            operand: Operand::Number(Field::ModifyIndex, index),
+        }
+    }
 }
 
 impl Undo {
     /// One that the log rejects, unless it repeats an earlier attempt.
     pub const fn refused(index: Index) -> Self {
-        Self { index, changes: Vec::new(), operations: Vec::new(), _permit: None }
+        Self { index, reverts: Vec::new(), _permit: None }
     }
 
     pub fn command(&self) -> Command {
-        let is_unchanged = |change: &KeyChange| Condition {
-            keys: (&change.key).into(),
-            relation: Relation::Equal,
-            // The index of a missing key is 0.
-            operand: Operand::Number(
-                Field::ModifyIndex,
-                if change.after.is_some() { change.index.get() } else { 0 },
-            ),
-        };
         Command::Txn(Txn {
             kind: TxnKind::Undo(self.index),
-            conditions: self.changes.iter().map(is_unchanged).collect(),
-            ..self.operations.clone().into()
+            conditions: self.reverts.iter().map(Revert::is_unchanged).collect(),
+            then: self.reverts.iter().map(|revert| revert.operation.clone()).collect(),
+            otherwise: Vec::new(),
         })
     }
 
     /// About the length of its command.
     pub fn content_bytes(&self) -> usize {
-        self.changes.iter().map(command_bytes).sum()
+        let value_len = |revert: &Revert| revert.value().map_or(0, |it| it.stored_bytes().len());
+        self.reverts.iter().map(|revert| key_bytes(&revert.key) + value_len(revert)).sum()
     }
 }
 
+fn key_bytes(key: &Key) -> usize {
+    KEY_OVERHEAD_BYTES + 2 * key.as_bytes().len()
+}
+
 fn command_bytes(change: &KeyChange) -> usize {
-    let value_len = change.before.as_ref().map_or(0, IndexEntry::stored_len);
-    KEY_OVERHEAD_BYTES + 2 * change.key.as_bytes().len() + value_len
+    key_bytes(&change.key) + change.before.as_ref().map_or(0, IndexEntry::stored_len)
 }
 
 /// What is known about a record that may be too large to keep.
@@ -110,6 +141,8 @@ struct Summary {
     keys: usize,
     bytes: u64,
     common_prefix: Option<Vec<u8>>,
+    first_keys: Vec<Key>,
+    has_created_keys: bool,
 }
 
 impl Summary {
@@ -120,7 +153,12 @@ impl Summary {
         if right == Some(Right::Read) {
             self.read_only.get_or_insert_with(|| change.key.clone());
         }
-        (self.keys, self.bytes) = (self.keys + 1, self.bytes + command_bytes(change) as u64);
+        self.keys += 1;
+        self.bytes += command_bytes(change) as u64;
+        self.has_created_keys |= change.before.is_none();
+        if self.keys <= NAMED_KEYS_MAX {
+            self.first_keys.push(change.key.clone());
+        }
         let key = change.key.as_bytes();
         let prefix = self.common_prefix.get_or_insert_with(|| key.to_vec());
         prefix.truncate(prefix.iter().zip(key).take_while(|(one, other)| one == other).count());
@@ -131,7 +169,7 @@ impl Summary {
     }
 
     /// The errors reveal only keys that the client may read.
-    fn check(self, index: Index, max_bytes: u64) -> Result<(), StoreError> {
+    fn check(&self, index: Index, max_bytes: u64) -> Result<(), StoreError> {
         if !self.has_visible {
             return Err(StoreError::RecordNotFound(index));
         }
@@ -150,10 +188,34 @@ impl Summary {
         if self.fits(max_bytes) {
             return Ok(());
         }
-        let (before, prefix) =
-            (index.previous().unwrap_or_default(), self.common_prefix.unwrap_or_default());
-        let prefix = prefix.utf8_chunks().next().map_or("", |chunk| chunk.valid()).to_owned();
-        Err(StoreError::Undo(index, UndoError::TooLarge { max_bytes, before, prefix }))
+        let rollback = self.rollback_advice(index);
+        Err(StoreError::Undo(index, UndoError::TooLarge { max_bytes, rollback }))
+    }
+
+    /// A sentence with the command that returns its keys to the state before the record `index`.
+    /// A command that selects other keys too says so, and deletes none.
+    fn rollback_advice(&self, index: Index) -> String {
+        let command = format!("bitacora rollback --to {}", index.previous().unwrap_or_default());
+        let is_printable = |key: &Key| printable_start(key.as_bytes()).as_bytes() == key.as_bytes();
+        if self.keys <= NAMED_KEYS_MAX && self.first_keys.iter().all(is_printable) {
+            let prune = if self.has_created_keys { " --prune" } else { "" };
+            let keys = self.first_keys.iter().map(|key| shell_quote(&key.to_string_lossy()));
+            let keys = keys.collect::<Vec<_>>().join(" ");
+            return format!(
+                "This also reverts later writes of its keys: {command}{prune} -- {keys}"
+            );
+        }
+        match printable_start(self.common_prefix.as_deref().unwrap_or_default()) {
+            "" => format!(
+                "Its keys have no common prefix, so look at all changes since, and select them \
+                 with --include: {command} --all --dry-run"
+            ),
+            prefix => format!(
+                "This puts back all keys with their prefix, also those of other and later writes: \
+                 {command} --prefix={}",
+                shell_quote(prefix)
+            ),
+        }
     }
 }
 
@@ -187,58 +249,142 @@ impl Store {
                 page.items.into_iter().filter_map(HistoryItem::into_change).collect();
             let permit = charged
                 .acquire(changes.iter().map(|it| it.memory_len() + command_bytes(it)).sum())?;
-            let operations =
-                changes.iter().map(|it| revert(&view, it)).collect::<Result<_, _>>()?;
-            Ok(Undo { index, changes, operations, _permit: Some(permit) })
+            let planner = Planner { view, rollback: summary.rollback_advice(index), deadline };
+            let reverts = changes.iter().map(|it| planner.revert(it)).collect::<Result<_, _>>()?;
+            Ok(Undo { index, reverts, _permit: Some(permit) })
         };
         self.run_blocking(budget, deadline, plan).await?
     }
 }
 
-fn revert(view: &StateView, change: &KeyChange) -> Result<TxnOp, StoreError> {
-    let (key, index) = (change.key.clone(), change.index);
-    let refuse = |why| Err(StoreError::Undo(index, why));
-    if let Some(KeyChange { header: by, .. }) = later_change(view, change)? {
-        let is_undo = by.action == Action::Undo(index);
-        return refuse(if is_undo {
-            UndoError::Undone(by)
-        } else {
-            UndoError::Changed { key, by }
-        });
-    }
-    let [old_lease, new_lease] =
-        [&change.before, &change.after].map(|it| it.as_ref()?.metadata().lease);
-    if old_lease != new_lease
-        && old_lease.into_iter().chain(new_lease).any(|it| is_lock_key(&key, it))
-    {
-        return refuse(UndoError::Lock(key));
-    }
-    let Some(old) = &change.before else { return Ok(TxnOp::Delete { keys: (&key).into() }) };
-    // Another lease may have got its id.
-    let is_alive = |id| view.lease(id).is_some_and(|it| it.granted <= old.metadata().modify_index);
-    if let Some(lease) = old_lease.filter(|id| !is_alive(*id)) {
-        return refuse(UndoError::LeaseEnded {
-            key,
-            lease,
-            before: index.previous().unwrap_or_default(),
-        });
-    }
-    let value = view.values().load(&key, old)?.value().clone();
-    // A put cannot name the lease that `ttl=` has created.
-    Ok(if old_lease.is_some() && old_lease == new_lease {
-        TxnOp::Update { key, value: Some(value), lease: None }
-    } else {
-        TxnOp::Put { key, value, lease: old_lease }
-    })
+struct Planner {
+    view: StateView,
+    /// The advice of a refusal.
+    rollback: String,
+    deadline: Instant,
 }
 
-/// The newest change of its key, if that is another one.
-fn later_change(view: &StateView, change: &KeyChange) -> Result<Option<KeyChange>, StoreError> {
-    if view.get(&change.key).is_some_and(|now| now.metadata().modify_index == change.index) {
-        return Ok(None);
+impl Planner {
+    fn revert(&self, change: &KeyChange) -> Result<Revert, StoreError> {
+        let key = change.key.clone();
+        let old_lease = self.client_lease(&key, change.before.as_ref())?;
+        let new_lease = self.client_lease(&key, change.after.as_ref())?;
+        self.check_later_changes(change, old_lease)?;
+        let is_lock = old_lease.into_iter().chain(new_lease).any(|it| is_lock_key(&key, it));
+        if is_lock && old_lease != new_lease {
+            return Err(self.refuse_lease(change, LeaseConflict::Lock));
+        }
+        self.check_not_moved(change, new_lease, old_lease)?;
+        let operation = match &change.before {
+            None => TxnOp::Delete { keys: (&key).into() },
+            Some(old) => self.put_back(change, old, old_lease)?,
+        };
+        Ok(Revert { current: self.view.get(&key).cloned(), key, operation })
     }
-    let newest = view.key_history(&change.key, view.next_index()).next().transpose()?;
-    Ok(newest.filter(|newest| newest.index > change.index))
+
+    fn put_back(
+        &self,
+        change: &KeyChange,
+        old: &IndexEntry,
+        client_lease: Option<LeaseId>,
+    ) -> Result<TxnOp, StoreError> {
+        let key = change.key.clone();
+        let metadata = old.metadata();
+        // Another lease may have got its id.
+        let is_alive =
+            |id| self.view.lease(id).is_some_and(|it| it.granted <= metadata.modify_index);
+        if let Some(lease) = client_lease.filter(|id| !is_alive(*id)) {
+            return Err(self.refuse_lease(change, LeaseConflict::Ended(lease)));
+        }
+        let value = self.view.values().load(&key, old)?.value().clone();
+        if metadata.lease == client_lease {
+            return Ok(TxnOp::Put { key, value, expiry: client_lease.into() });
+        }
+        // The write has not restarted the TTL, so neither does its undo.
+        if change.after.as_ref().is_some_and(|new| new.metadata().lease == metadata.lease) {
+            return Ok(TxnOp::Update { key, value: Some(value), lease: None });
+        }
+        Ok(TxnOp::Put { key, value, expiry: Expiry::After { ttl_ms: change.before_ttl_ms } })
+    }
+
+    /// Checks that each later change of the key was undone, or is such an undo.
+    fn check_later_changes(
+        &self,
+        change: &KeyChange,
+        old_lease: Option<LeaseId>,
+    ) -> Result<(), StoreError> {
+        let KeyChange { key, index, .. } = change;
+        if self.view.get(key).is_some_and(|now| now.metadata().modify_index == *index) {
+            return Ok(());
+        }
+        // The key is now as it was before this entry.
+        let mut undone_from = self.view.next_index();
+        for later in self.view.key_history(key, undone_from) {
+            let later = later?;
+            if later.index <= *index {
+                break;
+            }
+            if Instant::now() >= self.deadline {
+                let reason = "the keys of this write have too many later changes".to_owned();
+                return Err(StoreError::ReadTimeout { reason });
+            }
+            if later.index < undone_from {
+                undone_from = self.index_undone_by(change, later.header.clone())?;
+            }
+            let lease = self.client_lease(key, later.after.as_ref())?;
+            self.check_not_moved(change, lease, old_lease)?;
+        }
+        Ok(())
+    }
+
+    /// The write after `change` that the entry `by` has undone.
+    fn index_undone_by(
+        &self,
+        change: &KeyChange,
+        by: Arc<RecordHeader>,
+    ) -> Result<Index, StoreError> {
+        let why = match by.action {
+            Action::Undo(undone) if undone > change.index => return Ok(undone),
+            Action::Undo(undone) if undone == change.index => UndoError::Undone(by),
+            _ => {
+                UndoError::Changed { key: change.key.clone(), by, rollback: self.rollback.clone() }
+            }
+        };
+        Err(StoreError::Undo(change.index, why))
+    }
+
+    /// A key like that of an elected leader must never return to its former holder.
+    fn check_not_moved(
+        &self,
+        change: &KeyChange,
+        from: Option<LeaseId>,
+        to: Option<LeaseId>,
+    ) -> Result<(), StoreError> {
+        match (from, to) {
+            (Some(from), Some(to)) if from != to => {
+                Err(self.refuse_lease(change, LeaseConflict::Moved { from, to }))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The lease of this version of a key, unless `ttl=` has created it.
+    fn client_lease(
+        &self,
+        key: &Key,
+        entry: Option<&IndexEntry>,
+    ) -> Result<Option<LeaseId>, StoreError> {
+        match entry {
+            Some(entry) if !self.view.has_implicit_lease(key, entry)? => Ok(entry.metadata().lease),
+            _ => Ok(None),
+        }
+    }
+
+    fn refuse_lease(&self, change: &KeyChange, why: LeaseConflict) -> StoreError {
+        let error =
+            UndoError::Leased { key: change.key.clone(), why, rollback: self.rollback.clone() };
+        StoreError::Undo(change.index, error)
+    }
 }
 
 /// In both APIs, a client of a lock is the key `{name}/{lease in hexadecimal}`.

@@ -1,6 +1,6 @@
 //! Keys, pages of keys, and their changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -49,6 +49,9 @@ pub struct Page {
     /// The TTL of each lease of these keys.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub lease_ttls_ms: BTreeMap<String, u64>,
+    /// Those of these leases that `ttl=` has created for one key. The others belong to clients.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub implicit_leases: BTreeSet<String>,
     /// Only with `folders=true`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub folders: Option<Vec<Folder>>,

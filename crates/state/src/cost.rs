@@ -76,6 +76,7 @@ impl StateView {
                 !grows(key, value)
             }
             Command::Txn(txn) => !txn.has_op(|op| match op {
+                TxnOp::Put { expiry: Expiry::After { .. }, .. } => true,
                 TxnOp::Put { key, value, .. } | TxnOp::Update { key, value: Some(value), .. } => {
                     grows(key, value)
                 }

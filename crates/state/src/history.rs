@@ -308,6 +308,27 @@ impl StateView {
         Ok(next.map(|change| change.before_ttl_ms))
     }
 
+    /// Whether this version of a key has a lease that `ttl=` has created, and not that of a client.
+    /// False if the lease has ended and the history no longer shows its origin.
+    ///
+    /// # Errors
+    /// A table cannot be read.
+    pub fn has_implicit_lease(&self, key: &Key, entry: &IndexEntry) -> Result<bool, ReadError> {
+        let metadata = entry.metadata();
+        let Some(id) = metadata.lease else { return Ok(false) };
+        if let Some(lease) = self.lease(id).filter(|lease| lease.granted <= metadata.modify_index) {
+            return Ok(lease.is_implicit);
+        }
+        // A client learns the id of its lease only after the entry that grants it (KL2).
+        let granted = crate::leases::granting_index(id);
+        if !(metadata.create_index..metadata.modify_index).contains(&granted) {
+            return Ok(granted == metadata.modify_index);
+        }
+        let change = self.key_history(key, granted.next()).next().transpose()?;
+        let then = change.and_then(|change| change.after).map(|entry| entry.metadata());
+        Ok(then.is_some_and(|then| then.modify_index == granted && then.lease == Some(id)))
+    }
+
     /// The revision after the entry `index`. If that is no longer known, `index`.
     pub fn revision_at(&self, index: Index) -> Index {
         let revision = self.revision();

@@ -5,7 +5,8 @@
 //!
 //! # Invariants
 //! - KL1 Each key with a lease has one that exists.
-//! - KL2 An implicit lease has exactly one key, and is removed with it.
+//! - KL2 An implicit lease has exactly one key, and is removed with it. The entry that grants it
+//!   attaches the key, and its id has the index of that entry, unless clients have taken all such ids.
 
 use bitacora_types::{Index, Key, LeaseId, Rights};
 use imbl::{OrdMap, OrdSet};
@@ -13,6 +14,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::changes::ChangeSource;
 use crate::Owner;
+use crate::command::Expiry;
 use crate::command::txn::{KeyRange, TxnError};
 
 /// Maximum keys of a lease. They are removed in one entry, and other writes wait meanwhile.
@@ -99,6 +101,24 @@ impl Leases {
             && self.by_id.values().all(|lease| !lease.is_implicit || lease.key_count == 1)
     }
 
+    /// The lease that a put gives to its key. Grants an implicit one, which the caller must attach.
+    pub(super) fn lease_for_put(
+        &mut self,
+        source: ChangeSource,
+        key: &Key,
+        expiry: Expiry,
+    ) -> Result<Option<LeaseId>, TxnError> {
+        match expiry {
+            Expiry::Never => Ok(None),
+            Expiry::WithLease(id) => self.check_attach(id, key).map(|()| Some(id)),
+            Expiry::After { ttl_ms } => {
+                let id = self.next_free_id(source.index);
+                self.grant(id, Lease { is_implicit: true, ..Lease::new(source, ttl_ms) });
+                Ok(Some(id))
+            }
+        }
+    }
+
     /// Checks that a key can be attached to this lease.
     pub(super) fn check_attach(&self, id: LeaseId, key: &Key) -> Result<(), TxnError> {
         match self.by_id.get(&id) {
@@ -164,6 +184,11 @@ impl Leases {
         let range = smallest.into_iter().flat_map(|first| self.keys.range(first..));
         range.take_while(move |(other, _)| *other == lease).map(|(_, key)| key)
     }
+}
+
+/// The entry that has granted a lease, if the state has chosen its id.
+pub(super) const fn granting_index(id: LeaseId) -> Index {
+    Index::new(id.get() >> ID_SEQUENCE_BITS)
 }
 
 pub(super) fn lease_digest(

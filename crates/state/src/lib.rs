@@ -299,20 +299,10 @@ impl State {
         (key, value): (&Key, Value),
         expiry: Expiry,
     ) -> Outcome {
-        let lease = match expiry {
-            Expiry::Never => None,
-            Expiry::WithLease(lease) => match self.current.leases.check_attach(lease, key) {
-                Err(error) => return Outcome::TxnFailed(error),
-                Ok(()) => Some(lease),
-            },
-            Expiry::After { ttl_ms } => {
-                let own = self.current.leases.next_free_id(source.index);
-                let lease = Lease { is_implicit: true, ..Lease::new(source, ttl_ms) };
-                self.current.leases.grant(own, lease);
-                Some(own)
-            }
-        };
-        Outcome::Put { previous: self.current.set(source, key, value, lease) }
+        match self.current.leases.lease_for_put(source, key, expiry) {
+            Ok(lease) => Outcome::Put { previous: self.current.set(source, key, value, lease) },
+            Err(error) => Outcome::TxnFailed(error),
+        }
     }
 
     fn execute_txn(&mut self, source: ChangeSource, txn: &Txn) -> Result<Outcome, ReadError> {

@@ -133,7 +133,7 @@ fn a_failed_precondition_changes_nothing_and_names_the_last_change() {
 
 #[test]
 fn a_batch_of_an_old_log_has_its_old_outcome() {
-    let set = |name| TxnOp::Put { key: key(name), value: value("1"), lease: None };
+    let set = |name| TxnOp::Put { key: key(name), value: value("1"), expiry: Expiry::Never };
     let absent = |name| Condition {
         keys: (&key(name)).into(),
         relation: Relation::Equal,
@@ -278,7 +278,7 @@ fn a_branch_checks_the_state_before_its_entry() {
     let operand = Operand::Number(Field::Version, 0);
     let conditions = vec![Condition { keys, relation: Relation::Equal, operand }];
     let if_missing = Txn { conditions, ..Txn::default() };
-    let put = TxnOp::Put { key: key("a"), value: value("1"), lease: None };
+    let put = TxnOp::Put { key: key("a"), value: value("1"), expiry: Expiry::Never };
     let ops = vec![put, TxnOp::Branch(if_missing.clone()), TxnOp::Txn(if_missing)];
     let (_, outcomes) = run(&[Some(proposal(Command::Txn(ops.into())))]);
     let did = |succeeded| TxnOpResult::Txn(TxnResult { succeeded, results: Vec::new() });
@@ -289,7 +289,7 @@ fn a_branch_checks_the_state_before_its_entry() {
 #[test]
 fn a_scan_has_the_keys_at_its_point_of_the_transaction() {
     let scan = || TxnOp::Scan { keys: KeyRange::prefix("a".into()) };
-    let put = |name| TxnOp::Put { key: key(name), value: value(""), lease: None };
+    let put = |name| TxnOp::Put { key: key(name), value: value(""), expiry: Expiry::Never };
     let delete = TxnOp::Delete { keys: KeyRange::all() };
     let ops = vec![put("a1"), scan(), put("a2"), put("b"), scan(), delete, scan()];
     let (_, outcomes) = run(&[Some(proposal(Command::Txn(ops.into())))]);
@@ -304,7 +304,7 @@ fn revoked_keys_count_as_deleted_ones() {
         let put = |number| TxnOp::Put {
             key: key(&format!("{lease:?}{number}")),
             value: value(""),
-            lease,
+            expiry: lease.into(),
         };
         let ops = [TxnOp::Grant { lease, ttl_ms: 1 }].into_iter().chain((0..7000).map(put));
         ops.collect::<Vec<_>>()
@@ -565,7 +565,12 @@ fn model_txn(
     let mut results = Vec::new();
     for op in ops {
         results.push(match op {
-            TxnOp::Put { key, value, lease } => {
+            TxnOp::Put { key, value, expiry } => {
+                let lease = &match *expiry {
+                    Expiry::Never => None,
+                    Expiry::WithLease(lease) => Some(lease),
+                    Expiry::After { .. } => unreachable!("the model has no TTL in a transaction"),
+                };
                 if let Some(lease) = lease.filter(|lease| model.leases.get(lease) != Some(&false)) {
                     return Err(TxnError::NoSuchLease(lease));
                 }
@@ -779,7 +784,9 @@ fn clients_cannot_use_up_the_ids_of_leases() {
 fn a_lease_needs_the_right_to_write_all_its_keys_or_its_owner_tn4() {
     let lease = LeaseId::new(7).unwrap();
     let then = |op| Some(proposal(Command::Txn(vec![op].into())));
-    let attach = |name| then(TxnOp::Put { key: key(name), value: value(""), lease: Some(lease) });
+    let attach = |name| {
+        then(TxnOp::Put { key: key(name), value: value(""), expiry: Expiry::WithLease(lease) })
+    };
     let rights = |prefixes: &[&str]| {
         let prefixes: Vec<_> = prefixes.iter().map(|it| Prefix::from(it.as_bytes())).collect();
         Rights { read: prefixes.clone(), write: prefixes, ..Rights::default() }
@@ -1118,7 +1125,7 @@ fn any_expiry() -> impl Strategy<Value = Expiry> {
 fn any_txn() -> impl Strategy<Value = Txn> {
     let op = prop_oneof![
         (any_key(), any_number(), option::of(any_lease()))
-            .prop_map(|(key, value, lease)| TxnOp::Put { key, value, lease }),
+            .prop_map(|(key, value, lease)| TxnOp::Put { key, value, expiry: lease.into() }),
         (any_key(), option::of(any_number()), option::of(option::of(any_lease())))
             .prop_map(|(key, value, lease)| TxnOp::Update { key, value, lease }),
         option::of(any_lease()).prop_map(|lease| TxnOp::Grant { lease, ttl_ms: 1000 }),
@@ -1419,6 +1426,6 @@ fn written_bytes_count_operands_and_copies_but_not_reads() {
     let copy = |name| TxnOp::Update { key: key(name), value: None, lease: None };
     assert!(written(vec![copy("large")].into()) > 100_000);
     assert!(written(vec![copy("large"); 4000].into()) < 3 << 20, "it fails after 2 MiB");
-    let new = TxnOp::Put { key: key("new"), value: value(&large), lease: None };
+    let new = TxnOp::Put { key: key("new"), value: value(&large), expiry: Expiry::Never };
     assert!(written(vec![new, copy("new"), copy("new")].into()) > 300_000);
 }

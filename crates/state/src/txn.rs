@@ -111,9 +111,9 @@ impl Executor<'_> {
 
     fn op(&mut self, op: &TxnOp) -> Result<TxnOpResult, TxnAbort> {
         match op {
-            TxnOp::Put { key, value, lease } => {
-                lease.map_or(Ok(()), |lease| self.state.leases.check_attach(lease, key))?;
-                let created = self.state.set(self.source, key, value.clone(), *lease).is_none();
+            TxnOp::Put { key, value, expiry } => {
+                let lease = self.state.leases.lease_for_put(self.source, key, *expiry)?;
+                let created = self.state.set(self.source, key, value.clone(), lease).is_none();
                 Ok(TxnOpResult::Put { created })
             }
             TxnOp::Update { key, value, lease } => {

@@ -42,7 +42,7 @@ fn any_command(random: &mut StdRng) -> Command {
     // Some keys change rarely, so that old tables keep some of their values.
     let key = key(random.random_range(0..6) * random.random_range(1..6));
     let (value, keys) = (value(random, length), KeyRange::prefix(key.as_bytes()[..2].to_vec()));
-    let put = TxnOp::Put { key: key.clone(), value: value.clone(), lease: None };
+    let put = TxnOp::Put { key: key.clone(), value: value.clone(), expiry: Expiry::Never };
     let ops = match random.random_range(0..20) {
         0 => vec![TxnOp::Delete { keys }],
         1 => vec![put, TxnOp::Delete { keys: (&key).into() }],

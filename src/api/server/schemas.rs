@@ -165,6 +165,7 @@ fn txns() -> Json {
     let put = json!({
         "op?": {"const": "put"}, "value?": ref_to("Value"), "value_base64?": ref_to("Base64"),
         "content_type?": ref_to("ContentType"), "lease?": ref_to("LeaseId"),
+        "ttl?": ref_to("Duration"),
     });
     let put = strict_object(with_keywords(key.clone(), put));
     let (ttl, lease) = (ref_to("Duration"), ref_to("LeaseId"));
@@ -193,7 +194,9 @@ fn txns() -> Json {
             "allOf": [range(), one_of(OPERAND)], "not": {"required": ["exists", "op"]},
         })),
         "TxnOp": {"oneOf": [
-            with_keywords(put, json!({"allOf": [one_of(KEY), one_of(VALUE)]})),
+            with_keywords(put, json!({
+                "allOf": [one_of(KEY), one_of(VALUE)], "not": {"required": ["lease", "ttl"]},
+            })),
             key_op("add", json!({"amount?": amount})), key_op("get", json!({})),
             range_op("delete", json!({})),
             range_op("list", json!({"limit?": limit, "cursor?": string()})),

@@ -7,7 +7,7 @@ use bitacora_state::command::txn::{
     Condition, Field, KeyRange, KeySnapshot, NESTING_MAX, Operand, Relation, Txn, TxnOp,
     TxnOpResult, TxnResult,
 };
-use bitacora_state::command::{Command, Expiry, Precondition};
+use bitacora_state::command::{Command, Precondition};
 use bitacora_types::{Key, ValidationError, Value};
 
 use super::range::{self, to_i64};
@@ -105,7 +105,7 @@ impl PutRequest {
             let value = (!self.ignore_value).then_some(value);
             TxnOp::Update { key, value, lease: (!self.ignore_lease).then_some(lease) }
         } else {
-            TxnOp::Put { key, value, lease }
+            TxnOp::Put { key, value, expiry: lease.into() }
         })
     }
 
@@ -118,8 +118,7 @@ impl PutRequest {
             return Ok(Command::Txn(self.to_ops()?.into()));
         }
         Ok(match self.to_op()? {
-            TxnOp::Put { key, value, lease } => {
-                let expiry = lease.map_or(Expiry::Never, Expiry::WithLease);
+            TxnOp::Put { key, value, expiry } => {
                 Command::Put { key, value, precondition: Precondition::None, expiry }
             }
             update => Command::Txn(vec![update].into()),

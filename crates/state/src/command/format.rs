@@ -14,6 +14,8 @@ impl Format {
     pub const DECLARATIONS: Self = Self(13);
     /// Adds retention as an entry.
     pub const RETENTION: Self = Self(14);
+    /// The same format allows a put with a TTL in a transaction.
+    pub const TTL_IN_TXN: Self = Self::RETENTION;
     /// The newest format that this release reads.
     pub const NEWEST: Self = Self::RETENTION;
 

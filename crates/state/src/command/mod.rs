@@ -168,14 +168,17 @@ impl StateGrowth {
 impl Command {
     /// Sets all keys atomically. If a key is repeated, its last value wins.
     pub fn put_all(pairs: Vec<(Key, Value)>) -> Self {
-        let then = pairs.into_iter().map(|(key, value)| TxnOp::Put { key, value, lease: None });
+        let then =
+            pairs.into_iter().map(|(key, value)| TxnOp::Put { key, value, expiry: Expiry::Never });
         Self::Txn(Txn { kind: TxnKind::Write, then: then.collect(), ..Txn::default() })
     }
 
     /// The format that the cluster must have before this command is proposed.
     pub fn format(&self) -> Format {
+        let has_ttl = |op: &TxnOp| matches!(op, TxnOp::Put { expiry: Expiry::After { .. }, .. });
         match self {
             Self::Idempotent { command, .. } => command.format(),
+            Self::Txn(txn) if txn.has_op(has_ttl) => Format::TTL_IN_TXN,
             Self::Token(TokenChange::Declare { .. }) => Format::DECLARATIONS,
             Self::Retention(_) => Format::RETENTION,
             Self::Put { .. }
@@ -281,6 +284,12 @@ pub enum Expiry {
         /// In milliseconds.
         ttl_ms: u64,
     },
+}
+
+impl From<Option<LeaseId>> for Expiry {
+    fn from(lease: Option<LeaseId>) -> Self {
+        lease.map_or(Self::Never, Self::WithLease)
+    }
 }
 
 /// A condition on a key that must hold for the command to change it.

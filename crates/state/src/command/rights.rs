@@ -86,7 +86,7 @@ fn collect_leases(txn: &Txn, leases: &mut BTreeSet<LeaseId>) {
     for op in txn.then.iter().chain(&txn.otherwise) {
         match op {
             TxnOp::Revoke { lease, .. }
-            | TxnOp::Put { lease: Some(lease), .. }
+            | TxnOp::Put { expiry: Expiry::WithLease(lease), .. }
             | TxnOp::Update { lease: Some(Some(lease)), .. } => {
                 leases.insert(*lease);
             }
@@ -232,7 +232,7 @@ mod tests {
             (Command::Txn(Txn { conditions: vec![exists], ..Txn::default() }), true, false),
             (then(TxnOp::Get { key: one.clone() }), true, false),
             (then(TxnOp::List { keys: all.clone(), limit: 1 }), true, false),
-            (then(TxnOp::Put { key: one.clone(), value, lease: None }), true, true),
+            (then(TxnOp::Put { key: one.clone(), value, expiry: Expiry::Never }), true, true),
             (then(TxnOp::Add { key: one, amount: 1 }), true, true),
             (then(TxnOp::Delete { keys: all }), true, true),
             (then(TxnOp::Grant { lease: None, ttl_ms: 1 }), false, true),

@@ -12,7 +12,7 @@ use bitacora_types::{
 };
 use imbl::OrdMap;
 
-use super::StateGrowth;
+use super::{Expiry, StateGrowth};
 use crate::values::Values;
 
 /// Maximum nesting depth of transactions.
@@ -78,7 +78,7 @@ impl Txn {
     pub(super) fn growth(&self) -> StateGrowth {
         let growth = |op: &TxnOp| match op {
             // An update without a value stores a copy of the old one.
-            TxnOp::Put { lease: None, .. } | TxnOp::Add { .. } | TxnOp::Update { .. } => {
+            TxnOp::Put { expiry: Expiry::Never, .. } | TxnOp::Add { .. } | TxnOp::Update { .. } => {
                 StateGrowth::Permanent
             }
             TxnOp::Put { value, .. } => StateGrowth::leased(value),
@@ -177,15 +177,15 @@ pub enum TxnOp {
         key: Key,
         /// The new value.
         value: Value,
-        /// The key is removed when this lease ends. Without one, the key loses its lease.
-        lease: Option<LeaseId>,
+        /// Replaces the lease that the key had.
+        expiry: Expiry,
     },
     /// Changes a part of a key, which must exist.
     Update {
         key: Key,
         /// The new value; `None`: the key keeps its value.
         value: Option<Value>,
-        /// The new lease, as in `Put`; `None`: the key keeps its lease.
+        /// The new lease, or none; `None`: the key keeps its lease.
         lease: Option<Option<LeaseId>>,
     },
     /// Adds a number to the value of a key. The value must be an integer, written as text. If

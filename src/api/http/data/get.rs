@@ -347,7 +347,7 @@ fn encode_json(
     format: PageFormat,
     cluster: ClusterId,
 ) -> String {
-    let ListPage { ttls_ms, folders, .. } = &read.value;
+    let ListPage { ttls_ms, implicit_leases, folders, .. } = &read.value;
 
     let ttls = ttls_ms.iter().map(|(lease, ttl_ms)| (lease.to_string(), *ttl_ms));
     let folders = folders.iter().map(|(prefix, count)| {
@@ -361,6 +361,7 @@ fn encode_json(
         index: read.index.map(Index::get),
         cluster_id: cluster.to_string(),
         lease_ttls_ms: ttls.collect(),
+        implicit_leases: implicit_leases.iter().map(ToString::to_string).collect(),
         folders: format.has_folders.then(|| folders.collect()),
     })
 }

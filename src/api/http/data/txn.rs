@@ -1,9 +1,9 @@
 //! Transactions: `POST /v1/txn`, and `POST /v1/kv/{key}?op=add`.
 
-use bitacora_state::command::Command;
 use bitacora_state::command::txn::{
     Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Txn, TxnOp,
 };
+use bitacora_state::command::{Command, Expiry};
 use bitacora_types::{Index, Key, LeaseId, parse_duration};
 use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer};
@@ -316,13 +316,23 @@ fn check_fields(document: &OpJson<'_>) -> Result<(), ApiError> {
         ("txn", document.txn.is_some(), &[Op::Txn]),
         ("lease", document.lease.is_some(), &[Op::Put, Op::Update, Op::Grant, Op::Revoke]),
         ("index", document.index.is_some(), &[Op::Compact]),
-        ("ttl", document.ttl.is_some(), &[Op::Grant]),
+        ("ttl", document.ttl.is_some(), &[Op::Put, Op::Grant]),
     ];
     match given.iter().find(|(_, is_given, ops)| *is_given && !ops.contains(&document.op)) {
         None => Ok(()),
         Some((name, ..)) => {
             Err(bad_json(format!("this op has no {name:?}; remove it, or correct op")))
         }
+    }
+}
+
+fn expiry(lease: Option<LeaseId>, ttl: Option<String>) -> Result<Expiry, ApiError> {
+    match (lease, ttl) {
+        (lease, None) => Ok(lease.into()),
+        (None, Some(ttl)) => {
+            Ok(Expiry::After { ttl_ms: params::check_ttl(parse_duration(&ttl)?)? })
+        }
+        (Some(_), Some(_)) => Err(bad_json("use lease or ttl, not both")),
     }
 }
 
@@ -348,7 +358,7 @@ fn parse_op(
         Op::Put => {
             let OpJson { value, value_base64, content_type, .. } = document;
             let value = parse::parse_value(value, value_base64, content_type.as_deref())?;
-            TxnOp::Put { key: require_key(keys.key)?, value, lease }
+            TxnOp::Put { key: require_key(keys.key)?, value, expiry: expiry(lease, document.ttl)? }
         }
         Op::Update => {
             let OpJson { value, value_base64, content_type, .. } = document;

@@ -1,5 +1,7 @@
 //! `POST /v1/log/{index}/undo`: reverts one write.
 
+use std::collections::BTreeMap;
+
 use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
 use axum::response::{IntoResponse, Response};
@@ -7,14 +9,13 @@ use bitacora_api::{self as api, UndoPlan};
 use bitacora_state::HistoryItem;
 use bitacora_types::{Index, Key, KeyEntry, Right};
 
-use super::records::change_json;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::{self, key_item, to_json, with_value};
 use crate::api::common::read;
 use crate::api::http::extract::{Context, WriteRequest};
 use crate::api::http::params::{self, Param, ParamKind};
 use crate::api::http::response;
-use crate::store::{Consistency, ErrorCode, KeyChange, StoreError, Undo, UndoError};
+use crate::store::{Consistency, ErrorCode, Revert, StoreError, Undo, UndoError};
 
 /// Parameters of `POST /v1/log/{index}/undo`.
 pub(crate) const UNDO_PARAMS: &[Param] = &[
@@ -79,16 +80,20 @@ async fn plan(context: &Context, index: Index) -> Result<Undo, ApiError> {
 async fn dry_run(context: &Context, index: Index) -> Result<Response, ApiError> {
     let Context { app, budget, deadline, .. } = context;
     let undo = plan(context, index).await?;
-    let changes = app.store.load(budget, *deadline, undo.changes).await?;
-    let plan =
-        UndoPlan { undoes: index.get(), changes: changes.into_iter().map(inverse).collect() };
-    Ok(response::json_response(to_json(&plan)))
+    let current = |revert: &Revert| Some((revert.key.clone(), revert.current.clone()?));
+    let current: Vec<_> = undo.reverts.iter().filter_map(current).collect();
+    let loaded = app.store.load(budget, *deadline, current).await?;
+    let current: BTreeMap<_, _> = loaded.into_iter().collect();
+    let changes = undo.reverts.iter().map(|it| change_json(it, current.get(&it.key))).collect();
+    Ok(response::json_response(to_json(&UndoPlan { undoes: index.get(), changes })))
 }
 
 /// The new entry has no metadata yet.
-fn inverse(change: KeyChange<KeyEntry>) -> api::KeyChange {
-    let item =
-        with_value(key_item(change.key.as_bytes()), change.before.as_ref().map(KeyEntry::value));
-    let inverse = KeyChange { before: change.after, after: change.before, ..change };
-    api::KeyChange { item, ..change_json(&inverse, fields::item) }
+fn change_json(revert: &Revert, current: Option<&KeyEntry>) -> api::KeyChange {
+    api::KeyChange {
+        item: with_value(key_item(revert.key.as_bytes()), revert.value()),
+        op: if revert.value().is_some() { "put" } else { "delete" }.to_owned(),
+        prev: current.map(|entry| fields::item(&revert.key, entry)),
+        ..api::KeyChange::default()
+    }
 }

@@ -8,7 +8,8 @@
 //!            5 list: range, u32 limit; 6 txn; 7 put with a lease: u64 lease, key, value;
 //!            8 grant: u64 lease, or 0, u64 ttl_ms; 9 revoke: u64 lease, u8 known, u64 index;
 //!            10 update: key, u8 has a value, value, u8 has a lease, u64 lease, or 0;
-//!            11 compact: u64 index; 12 branch: txn; 13 scan: range
+//!            11 compact: u64 index; 12 branch: txn; 13 scan: range;
+//!            14 put with a TTL: u64 ttl_ms, key, value
 //! range:     u16 length, start | u8 = 0 no end, 1 end: u16 length, end; 2 only the key `start`
 //! ```
 
@@ -16,6 +17,7 @@ use bitacora_types::{Index, LeaseId};
 use bytes::{BufMut, BytesMut};
 
 use super::{DecodeError, Decoder, put_count, put_key, put_value};
+use crate::command::Expiry;
 use crate::command::txn::{Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Txn, TxnOp};
 
 /// Smallest size of a condition: a range without bounds, a relation, a field and an empty value.
@@ -38,6 +40,7 @@ const UPDATE: u8 = 10;
 const COMPACT: u8 = 11;
 const BRANCH: u8 = 12;
 const SCAN: u8 = 13;
+const PUT_WITH_TTL: u8 = 14;
 
 pub(super) fn put_txn(out: &mut BytesMut, Txn { conditions, then, otherwise, .. }: &Txn) {
     put_count(out, conditions.len());
@@ -83,10 +86,17 @@ fn put_condition(out: &mut BytesMut, Condition { keys, relation, operand }: &Con
 
 fn put_op(out: &mut BytesMut, op: &TxnOp) {
     match op {
-        TxnOp::Put { key, value, lease } => {
-            out.put_u8(if lease.is_some() { PUT_WITH_LEASE } else { PUT });
-            if lease.is_some() {
-                put_lease(out, *lease);
+        TxnOp::Put { key, value, expiry } => {
+            match *expiry {
+                Expiry::Never => out.put_u8(PUT),
+                Expiry::WithLease(lease) => {
+                    out.put_u8(PUT_WITH_LEASE);
+                    out.put_u64_le(lease.get());
+                }
+                Expiry::After { ttl_ms } => {
+                    out.put_u8(PUT_WITH_TTL);
+                    out.put_u64_le(ttl_ms);
+                }
             }
             put_key(out, key);
             put_value(out, value);
@@ -214,10 +224,14 @@ impl Decoder<'_> {
 
     fn op(&mut self, depth: u32) -> Result<TxnOp, DecodeError> {
         Ok(match self.u8("operation's kind")? {
-            PUT => TxnOp::Put { key: self.key()?, value: self.value()?, lease: None },
+            PUT => TxnOp::Put { key: self.key()?, value: self.value()?, expiry: Expiry::Never },
             PUT_WITH_LEASE => {
-                let lease = Some(self.lease()?);
-                TxnOp::Put { key: self.key()?, value: self.value()?, lease }
+                let expiry = Expiry::WithLease(self.lease()?);
+                TxnOp::Put { key: self.key()?, value: self.value()?, expiry }
+            }
+            PUT_WITH_TTL => {
+                let expiry = Expiry::After { ttl_ms: self.u64("ttl")? };
+                TxnOp::Put { key: self.key()?, value: self.value()?, expiry }
             }
             GRANT => TxnOp::Grant { lease: self.lease_or_none()?, ttl_ms: self.u64("ttl")? },
             REVOKE => TxnOp::Revoke { lease: self.lease()?, granted: self.index()? },
