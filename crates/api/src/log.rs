@@ -6,6 +6,25 @@ use serde_with::skip_serializing_none;
 
 use crate::keys::{Item, KeyChange};
 
+/// The values of [`Record::kind`].
+pub const RECORD_KINDS: [&str; 13] = [
+    "write",
+    "undo",
+    "expiry",
+    "lease",
+    "compaction",
+    "discard",
+    "retention",
+    "read",
+    "cancel",
+    "upgrade",
+    "token",
+    "leader",
+    "membership",
+];
+/// The values of [`Record::outcome`].
+pub const RECORD_OUTCOMES: [&str; 3] = ["applied", "rejected", "duplicate"];
+
 /// What a committed entry did. It is the same on every node.
 #[skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -17,12 +36,9 @@ pub struct Record {
     pub time_ms: u64,
     /// The name of a token, `cert:NAME`, `system:anonymous` or `system:cluster`.
     pub author: String,
-    #[schemars(extend("enum" = [
-        "write", "undo", "expiry", "lease", "compaction", "discard", "retention", "read", "cancel",
-        "upgrade", "token", "leader", "membership",
-    ]))]
+    #[schemars(extend("enum" = RECORD_KINDS))]
     pub kind: String,
-    #[schemars(extend("enum" = ["applied", "rejected", "duplicate"]))]
+    #[schemars(extend("enum" = RECORD_OUTCOMES))]
     pub outcome: String,
     /// Why it was rejected, for example `precondition_failed`.
     pub reason: Option<String>,

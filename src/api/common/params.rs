@@ -18,6 +18,9 @@ pub(crate) const TIMEOUT_MAX: Duration = Duration::from_mins(1);
 /// No route takes as many parameters.
 const PARAMS_MAX: usize = 32;
 
+/// The parameters of the kind [`ParamKind::List`].
+const REPEATABLE: [&str; 3] = ["exclude", "kind", "outcome"];
+
 /// A parameter of a query, or a header. The handlers accept it, and `GET /openapi.json` describes
 /// it.
 #[derive(Debug, Clone, Copy)]
@@ -40,6 +43,8 @@ pub(crate) enum ParamKind {
     Number(u64, u64, Option<u64>),
     /// Text of a schema in `schemas`, with the default.
     Text(&'static str, Option<&'static str>),
+    /// Text of a schema in `schemas`, which may be given several times.
+    List(&'static str),
 }
 
 impl Param {
@@ -71,7 +76,7 @@ pub(crate) fn bad_parameter(name: &str, detail: impl std::fmt::Display) -> ApiEr
 }
 
 impl Params {
-    /// Splits a query. A name may appear only once.
+    /// Splits a query. Most names may appear only once.
     pub(crate) fn parse(uri: &Uri) -> Result<Self, ApiError> {
         let mut params: Vec<(String, Vec<u8>)> = Vec::new();
         let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
@@ -81,7 +86,9 @@ impl Params {
             }
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = percent_decode_str(name).decode_utf8_lossy().into_owned();
-            if params.iter().any(|(other, _)| *other == name) {
+            if !REPEATABLE.contains(&name.as_str())
+                && params.iter().any(|(other, _)| *other == name)
+            {
                 return Err(bad_parameter(&name, "given more than once"));
             }
             let value = value.replace('+', " ");
@@ -94,6 +101,12 @@ impl Params {
     pub(crate) fn bytes(&mut self, name: &str) -> Option<Vec<u8>> {
         let position = self.0.iter().position(|(other, _)| other == name)?;
         Some(self.0.swap_remove(position).1)
+    }
+
+    /// All values of a repeatable parameter.
+    pub(crate) fn list(&mut self, name: &str) -> Vec<Vec<u8>> {
+        debug_assert!(REPEATABLE.contains(&name));
+        std::iter::from_fn(|| self.bytes(name)).collect()
     }
 
     /// The length of a parameter in bytes, or 0. Does not take it.

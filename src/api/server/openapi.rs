@@ -124,6 +124,7 @@ fn parameter(param: &Param, location: &str) -> Json {
             (json!({"type": "integer", "minimum": min, "maximum": max}), json!(default))
         }
         ParamKind::Text(schema, default) => (ref_to(schema), json!(default)),
+        ParamKind::List(schema) => (json!({"type": "array", "items": ref_to(schema)}), Json::Null),
     };
     if let (Json::Object(schema), false) = (&mut schema, default.is_null()) {
         schema.insert("default".to_owned(), default);

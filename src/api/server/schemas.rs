@@ -4,6 +4,7 @@
 //! In [`object`] and [`strict_object`], a name that ends with `?` is optional.
 
 use bitacora_api::{self as api, patterns};
+use bitacora_api::{RECORD_KINDS, RECORD_OUTCOMES};
 use bitacora_types::{KEY_MAX_BYTES, WRITE_ID_MAX_BYTES};
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
@@ -99,11 +100,14 @@ fn scalars() -> Json {
             "pattern": "^\\.*[A-Za-z0-9_~:-][A-Za-z0-9_~.:-]*$",
         },
         "Acks": {"anyOf": [string_enum(&["quorum", "all"]), {"type": "integer", "minimum": 1}]},
+        "RecordKind": string_enum(&RECORD_KINDS),
+        "RecordOutcome": string_enum(&RECORD_OUTCOMES),
         "Consistency": string_enum(&["linearizable", "stale"]),
         "Duration": {"type": "string", "pattern": patterns::DURATION},
         "At": {"anyOf": [
-            unsigned(), ref_to("Duration"), {"type": "string", "format": "date-time"},
-            {"type": "string", "format": "date"},
+            unsigned(), {"type": "string", "pattern": "^([0-9]{1,9}(ms|s|m|h|d|w)){1,6}$"},
+            {"type": "string", "format": "date-time"}, {"type": "string", "format": "date"},
+            string_enum(&["today", "yesterday"]),
         ]},
         "Timeout": {"type": "string", "pattern": timeout},
         "Key": {"type": "string", "minLength": 1, "maxLength": KEY_MAX_BYTES},

@@ -8,17 +8,17 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 use bitacora_admission::Budget;
-use bitacora_api::Bookmark;
+use bitacora_api::{Bookmark, RECORD_KINDS, RECORD_OUTCOMES};
 use bitacora_state::command::txn::KeyRange;
 use bitacora_state::{Author, Detail, HistoryItem, RecordPage, RecordScan};
-use bitacora_types::{Index, Right, whole_ms};
+use bitacora_types::{Index, Key, Right, whole_ms};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http_body::Frame;
 
 use super::framing::{self, Framing};
 use super::moment::Moment;
-use super::records::{Encoder, View};
+use super::records::{Encoder, View, kind_name, outcome_name};
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
@@ -26,7 +26,7 @@ use crate::api::common::feed::{self, Chunks, Feed};
 use crate::api::common::headers::INDEX;
 use crate::api::common::read;
 use crate::api::http::extract::Context;
-use crate::api::http::params::{self, Param, ParamKind};
+use crate::api::http::params::{self, Param, ParamKind, Params};
 use crate::store::{StateView, StoreError, Subscriber, SubscriptionId, Topic};
 
 /// Records in one page of a stream.
@@ -41,6 +41,9 @@ pub(crate) const LOG_PARAMS: &[Param] = &[
     params::PREFIX,
     params::START,
     params::END,
+    Param::new("exclude", ParamKind::List("Text"), "No keys that begin with this."),
+    Param::new("kind", ParamKind::List("RecordKind"), "Only records of these kinds."),
+    Param::new("outcome", ParamKind::List("RecordOutcome"), "Only records with these outcomes."),
     Param::new("author", ParamKind::Text("Text", None), "Only records with this `author`."),
     Param::new("since", ParamKind::Text("At", None), "Only records from this index or time on."),
     Param::new("until", ParamKind::Text("At", None), "Only records up to this index or time."),
@@ -134,31 +137,78 @@ struct LogFeed {
 
 struct Filter {
     access: Access,
-    keys: Option<KeyRange>,
-    author: Option<Author>,
+    selection: Selection,
 }
 
 impl Filter {
     fn accepts(&self, item: &HistoryItem) -> bool {
-        self.author.as_ref().is_none_or(|author| *author == item.header().author)
-            && self.keys.as_ref().is_none_or(|keys| item.is_within(keys))
-            && self.access.may_see(item)
+        self.selection.accepts(item) && self.access.may_see(item)
     }
+}
+
+/// What the client has asked for. An empty list of kinds or outcomes selects all.
+#[derive(Debug)]
+struct Selection {
+    keys: Option<KeyRange>,
+    excluded_prefixes: Vec<Vec<u8>>,
+    author: Option<Author>,
+    kinds: Vec<&'static str>,
+    outcomes: Vec<&'static str>,
+}
+
+impl Selection {
+    fn take(params: &mut Params, access: &Access) -> Result<Self, ApiError> {
+        let author = params.text("author")?.map(|text| text.parse::<Author>()).transpose();
+        Ok(Self {
+            keys: params.key_range()?.authorize_overlap(access)?,
+            excluded_prefixes: params.list("exclude"),
+            author: author.map_err(|error| params::bad_parameter("author", error))?,
+            kinds: take_names(params, "kind", &RECORD_KINDS)?,
+            outcomes: take_names(params, "outcome", &RECORD_OUTCOMES)?,
+        })
+    }
+
+    fn accepts(&self, item: &HistoryItem) -> bool {
+        let header = item.header();
+        let is_excluded = |key: &Key| {
+            self.excluded_prefixes.iter().any(|prefix| key.as_bytes().starts_with(prefix))
+        };
+        self.author.as_ref().is_none_or(|author| *author == header.author)
+            && (self.kinds.is_empty() || self.kinds.contains(&kind_name(&header.action)))
+            && (self.outcomes.is_empty() || self.outcomes.contains(&outcome_name(header.outcome)))
+            && self.keys.as_ref().is_none_or(|keys| item.is_within(keys))
+            && !item.key().is_some_and(is_excluded)
+    }
+}
+
+fn take_names(
+    params: &mut Params,
+    name: &str,
+    known: &[&'static str],
+) -> Result<Vec<&'static str>, ApiError> {
+    let find = |given: Vec<u8>| {
+        known.iter().copied().find(|known| known.as_bytes() == given).ok_or_else(|| {
+            let given = String::from_utf8_lossy(&given);
+            params::bad_parameter(
+                name,
+                format!("must be one of {}, found {given:?}", known.join(", ")),
+            )
+        })
+    };
+    params.list(name).into_iter().map(find).collect()
 }
 
 impl LogFeed {
     fn new(
         Context { app, head, access, budget, params, .. }: &mut Context,
     ) -> Result<Self, ApiError> {
-        let keys = params.key_range()?.authorize_overlap(access)?;
-        let author = params.text("author")?.map(|text| text.parse::<Author>()).transpose();
-        let author = author.map_err(|error| params::bad_parameter("author", error))?;
+        let selection = Selection::take(params, access)?;
         let framing = Framing::from_accept(&head.headers);
         let detail = if params.flag("summary", false)? { Detail::Summary } else { Detail::Bounded };
-        let name = format!("log {keys:?} {author:?} {framing:?} {detail:?} {}", access.cache_key());
+        let name = format!("log {selection:?} {framing:?} {detail:?} {}", access.cache_key());
         let searched_keys =
-            keys.clone().filter(|keys| access.check_keys(Right::Read, keys).is_ok());
-        let filter = Arc::new(Filter { access: access.clone(), keys, author });
+            selection.keys.clone().filter(|keys| access.check_keys(Right::Read, keys).is_ok());
+        let filter = Arc::new(Filter { access: access.clone(), selection });
         Ok(Self {
             app: app.clone(),
             budget: budget.clone(),

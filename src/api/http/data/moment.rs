@@ -19,6 +19,8 @@ pub(super) enum Moment {
     /// The first and the last millisecond since 1970 of a day in UTC, a second or a millisecond.
     Time(u64, u64),
     Age(Duration),
+    /// The day in UTC that has the moment of this age.
+    Day(Duration),
 }
 
 impl Moment {
@@ -28,12 +30,17 @@ impl Moment {
         if let Ok(index) = text.parse() {
             return Ok(Some(Self::Index(Index::new(index))));
         }
-        if let Ok(age) = parse_duration(&text) {
-            return Ok(Some(Self::Age(age)));
+        let relative = match text.as_str() {
+            "today" => Some(Self::Day(Duration::ZERO)),
+            "yesterday" => Some(Self::Day(Duration::from_millis(DAY_MS))),
+            text => parse_age(text).map(Self::Age),
+        };
+        if relative.is_some() {
+            return Ok(relative);
         }
         Self::parse_time(&text).map(Some).ok_or_else(|| {
-            let expected = "an index, an age like 10m, a date like 2026-12-31, or a time like \
-                            2026-12-31T23:59:00Z";
+            let expected = "an index, an age like 1h30m, a date like 2026-12-31 or yesterday, or a \
+                            time like 2026-12-31T23:59:00Z";
             params::bad_parameter(name, format!("must be {expected}, found {text:?}"))
         })
     }
@@ -66,6 +73,9 @@ impl Moment {
             Self::Index(index) => Ok(index),
             Self::Time(first, _) => search(context, first, Store::index_at).await,
             Self::Age(age) => search(context, ago(context, age).await?, Store::index_at).await,
+            Self::Day(age) => {
+                search(context, day_start(context, age).await?, Store::index_at).await
+            }
         }
     }
 
@@ -75,6 +85,9 @@ impl Moment {
             Self::Index(index) => Ok(index),
             Self::Time(first, _) => search(context, first, Store::index_from).await,
             Self::Age(age) => search(context, ago(context, age).await?, Store::index_from).await,
+            Self::Day(age) => {
+                search(context, day_start(context, age).await?, Store::index_from).await
+            }
         }
     }
 
@@ -84,8 +97,31 @@ impl Moment {
             Self::Index(index) => Ok(index.next()),
             Self::Time(_, last) => search(context, last, Store::index_after).await,
             Self::Age(age) => search(context, ago(context, age).await?, Store::index_after).await,
+            Self::Day(age) => {
+                search(context, day_start(context, age).await? + (DAY_MS - 1), Store::index_after)
+                    .await
+            }
         }
     }
+}
+
+/// A sum of durations, which may have weeks: `1w`, `1h30m`.
+fn parse_age(text: &str) -> Option<Duration> {
+    let parts =
+        text.as_bytes().chunk_by(|one, next| one.is_ascii_digit() || !next.is_ascii_digit());
+    let mut durations = parts.map(|part| {
+        let part = str::from_utf8(part).ok()?;
+        match part.strip_suffix('w') {
+            Some(weeks) => parse_duration(&format!("{weeks}d")).ok()?.checked_mul(7),
+            None => parse_duration(part).ok(),
+        }
+    });
+    let first = durations.next()??;
+    durations.try_fold(first, |sum, duration| sum.checked_add(duration?))
+}
+
+async fn day_start(context: &Context, age: Duration) -> Result<u64, StoreError> {
+    Ok(ago(context, age).await? / DAY_MS * DAY_MS)
 }
 
 async fn ago(context: &Context, age: Duration) -> Result<u64, StoreError> {
@@ -98,4 +134,18 @@ async fn search(
     find: fn(&Store, u64) -> Result<Index, ReadError>,
 ) -> Result<Index, StoreError> {
     Ok(app.store.run_blocking(budget, *deadline, move |store| find(store, unix_ms)).await??)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_age_is_a_sum_of_durations() {
+        assert_eq!(parse_age("1h30m"), Some(Duration::from_mins(90)));
+        assert_eq!(parse_age("1w5ms"), Some(Duration::from_millis(7 * DAY_MS + 5)));
+        for invalid in ["", "w", "1h30", "1mw", "h1", "1é", "2026-12-31"] {
+            assert_eq!(parse_age(invalid), None, "{invalid}");
+        }
+    }
 }

@@ -18,8 +18,8 @@ use crate::api::common::feed::{self, Chunks, Output};
 use crate::api::common::fields::{item, key_item, metadata_item, to_json};
 use crate::store::{KeyChange, STREAM_READ_TIMEOUT, Store, StoreError, into_batches};
 
-/// A multiple of 4, so that base64 stays valid.
-const SUMMARY_VALUE_BYTES: usize = 256;
+/// Enough to compare most JSON documents by field. A multiple of 4, so that base64 stays valid.
+const SUMMARY_VALUE_BYTES: usize = 16 << 10;
 /// A batch with more bytes of values waits for memory again before it is encoded.
 const LARGE_BATCH_BYTES: usize = 128 << 10;
 
@@ -70,17 +70,18 @@ pub(super) fn change_json<E>(
 
 /// A record without its keys and changes.
 fn record_json(header: &RecordHeader, omitted: Option<u64>) -> String {
-    let (outcome, reason, duplicate_of) = match header.outcome {
-        RecordOutcome::Applied => ("applied", None, None),
-        RecordOutcome::Rejected(reason) => ("rejected", Some(reason.as_str().to_owned()), None),
-        RecordOutcome::Duplicate(index) => ("duplicate", None, Some(index.get())),
+    let (reason, duplicate_of) = match header.outcome {
+        RecordOutcome::Applied => (None, None),
+        RecordOutcome::Rejected(reason) => (Some(reason.as_str().to_owned()), None),
+        RecordOutcome::Duplicate(index) => (None, Some(index.get())),
     };
     to_json(&Record {
         index: header.position.index.get(),
         term: header.position.term.get(),
         time_ms: header.wall_unix_ms,
         author: header.author.as_str().to_owned(),
-        outcome: outcome.to_owned(),
+        kind: kind_name(&header.action).to_owned(),
+        outcome: outcome_name(header.outcome).to_owned(),
         reason,
         duplicate_of,
         omitted,
@@ -89,36 +90,62 @@ fn record_json(header: &RecordHeader, omitted: Option<u64>) -> String {
     })
 }
 
+pub(super) const fn kind_name(action: &Action) -> &'static str {
+    match action {
+        Action::Write => "write",
+        Action::Undo(_) => "undo",
+        Action::Expiry => "expiry",
+        Action::Lease => "lease",
+        Action::Compaction => "compaction",
+        Action::Discard(_) => "discard",
+        Action::Retention { .. } => "retention",
+        Action::Read => "read",
+        Action::Cancel => "cancel",
+        Action::Upgrade(_) => "upgrade",
+        Action::Token(..) => "token",
+        Action::Leader(_) => "leader",
+        Action::Membership { .. } => "membership",
+    }
+}
+
+pub(super) const fn outcome_name(outcome: RecordOutcome) -> &'static str {
+    match outcome {
+        RecordOutcome::Applied => "applied",
+        RecordOutcome::Rejected(_) => "rejected",
+        RecordOutcome::Duplicate(_) => "duplicate",
+    }
+}
+
+/// The fields that only some kinds of records have.
 fn action_json(action: &Action) -> Record {
-    let of_kind = |kind: &str| Record { kind: kind.to_owned(), ..Record::default() };
     let names = |names: &[NodeName]| Some(names.iter().map(ToString::to_string).collect());
     match action {
-        Action::Write => of_kind("write"),
-        Action::Undo(index) => Record { undoes: Some(index.get()), ..of_kind("undo") },
-        Action::Expiry => of_kind("expiry"),
-        Action::Lease => of_kind("lease"),
-        Action::Compaction => of_kind("compaction"),
+        Action::Write
+        | Action::Expiry
+        | Action::Lease
+        | Action::Compaction
+        | Action::Read
+        | Action::Cancel => Record::default(),
+        Action::Undo(index) => Record { undoes: Some(index.get()), ..Record::default() },
         Action::Discard(first) => {
-            Record { until: first.previous().map(Index::get), ..of_kind("discard") }
+            Record { until: first.previous().map(Index::get), ..Record::default() }
         }
         Action::Retention { first, limit } => Record {
             until: first.previous().map(Index::get),
             limit: Some(limit.as_str().to_owned()),
-            ..of_kind("retention")
+            ..Record::default()
         },
-        Action::Read => of_kind("read"),
-        Action::Cancel => of_kind("cancel"),
-        Action::Upgrade(format) => Record { format: Some(format.get()), ..of_kind("upgrade") },
+        Action::Upgrade(format) => Record { format: Some(format.get()), ..Record::default() },
         Action::Token(action, name) => Record {
             action: Some(action.as_str().to_owned()),
             name: name.as_ref().map(ToString::to_string),
-            ..of_kind("token")
+            ..Record::default()
         },
         Action::Leader(node) => {
-            Record { node: node.as_ref().map(ToString::to_string), ..of_kind("leader") }
+            Record { node: node.as_ref().map(ToString::to_string), ..Record::default() }
         }
         Action::Membership { voters, learners } => {
-            Record { voters: names(voters), learners: names(learners), ..of_kind("membership") }
+            Record { voters: names(voters), learners: names(learners), ..Record::default() }
         }
     }
 }
