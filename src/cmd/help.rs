@@ -9,7 +9,7 @@ use clap::Command;
 pub(super) const GROUPS: [(&str, &[&str]); 8] = [
     ("Run nodes", &["up", "serve", "cluster"]),
     ("Read and write keys", &["put", "get", "del", "list", "write", "txn", "lease", "lock"]),
-    ("Follow and undo changes", &["log", "undo", "history", "watch", "discard"]),
+    ("Follow and undo changes", &["log", "undo", "rollback", "watch", "discard"]),
     ("Diagnose", &["status", "doctor", "probe", "check"]),
     ("Back up and restore", &["backup", "restore", "export", "import"]),
     ("Control access", &["login", "logout", "token", "secret"]),
@@ -27,7 +27,7 @@ Examples:
   bitacora get colour                        print the value
   bitacora write '{\"from\":\"10\",\"to\":\"20\"}'   set two keys atomically
   bitacora list app/ --keys-only             list keys with the prefix app/
-  bitacora export app/ --at 10m > app.ndjson save them as they were 10 minutes ago
+  bitacora rollback --prefix app/ --to 10m   put them back as they were 10 minutes ago
   bitacora log --follow                      stream who changes what
   bitacora watch app/                        stream key changes
   bitacora status                            show the leader and replication lag

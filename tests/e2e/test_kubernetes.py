@@ -115,7 +115,7 @@ def test_a_deleted_configmap_is_found_after_a_compaction_and_put_back(local):
         f"BITACORA_URL={local.endpoints()[0]} BITACORA_CA_FILE=ca.crt BITACORA_TOKEN={token}"
     )
     bitacora = f"on control env {variables} bitacora"
-    log = local.sh(f"{bitacora} log --key /registry/configmaps/default/prices -o json")
+    log = local.sh(f"{bitacora} log /registry/configmaps/default/prices -o json")
     deletion = json.loads(log.splitlines()[-1])
     assert deletion["changes"][0]["op"] == "delete" and deletion["author"].startswith("cert:")
     local.sh(f"{bitacora} undo {deletion['index']}")

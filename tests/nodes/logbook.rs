@@ -179,3 +179,34 @@ fn a_transaction_that_can_only_read_adds_no_record() {
     );
     assert_eq!(write(node, &put("/v1/kv/price", "11")), written + 1);
 }
+
+#[test]
+fn a_rollback_puts_keys_back_in_one_write_that_can_be_undone() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let set_flag = |json: &str| {
+        write(node, &put("/v1/kv/flag", json.to_owned()).header("Content-Type", "text/x"))
+    };
+    write(node, &put("/v1/kv/offer?ttl=1h", "2 for 1"));
+    let good = set_flag(r#"{"rollout":10}"#);
+    set_flag(r#"{"rollout":1000}"#);
+    node.shell(
+        r#"bitacora put flag '{"rollout":100}' && bitacora del offer && bitacora put flags 1"#,
+        0,
+    );
+
+    let rollback = format!("bitacora rollback offer flag --to {good}");
+    node.shell(&rollback, 64);
+    let (diff, _) = node.shell(&format!("{rollback} --dry-run"), 0);
+    assert!(diff.contains(" rollout: 100 → 10\n") && diff.contains("never → ttl 1h"), "{diff}");
+    node.send(&get("/v1/kv/offer")).expect_status(404);
+    let (_, advice) = node.shell(&format!("{rollback} --yes"), 0);
+    let flag = node.send(&get("/v1/kv/flag"));
+    assert_eq!((&*flag.text(), flag.header("content-type")), (r#"{"rollout":10}"#, Some("text/x")));
+    node.shell("bitacora get offer && bitacora get flags", 0);
+    assert!(node.shell(&format!("{rollback} --yes"), 0).0.starts_with("nothing to change"));
+
+    node.shell(advice.rsplit_once("to undo: ").unwrap().1, 0);
+    node.shell("bitacora log flag -n 1 | grep 'rollout: 10 → 100'", 0);
+    node.send(&get("/v1/kv/offer")).expect_status(404);
+}

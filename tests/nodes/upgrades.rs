@@ -50,8 +50,10 @@ fn the_data_of_each_release_is_served_or_imported() {
         eventually("the new node is ready", WAIT_TIMEOUT, || node.is_ready().then_some(()));
         let expected = fs::read_to_string(release.join("export.ndjson")).unwrap();
         let (exported, _) = node.shell("bitacora export", 0);
+        // 0.2.0 has not marked the leases of `ttl=`.
+        let exported = exported.replace(r#","implicit":true"#, "");
         assert!(exported.lines().skip(1).eq(expected.lines().skip(1)), "{exported}");
-        node.shell("bitacora history colour | grep 'it was red'", 0);
+        node.shell("bitacora log colour | grep 'was red'", 0);
         cluster.wait_all_caught_up();
     }
 }

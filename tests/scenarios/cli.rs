@@ -259,7 +259,7 @@ fn a_lease_is_granted_renewed_and_revoked_and_watch_and_history_show_its_key() {
     run_ok(&["put", "lamp/1", "on"]);
     let put = json!({"then": [{"key": "lamp/1", "value": "off", "lease": lease}]});
     run_ok(&["txn", &put.to_string()]);
-    assert!(run_ok(&["history", "lamp/1"]).contains("lamp/1 = off; it was on"));
+    assert!(run_ok(&["log", "lamp/1"]).contains("lamp/1 = off (was on)"));
     run_ok(&["lease", "revoke", &lease]);
     assert!(!run_ok(&["lease", "list"]).contains(&lease));
     for (mut watch, out, end) in watched {

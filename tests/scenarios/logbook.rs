@@ -130,7 +130,7 @@ fn an_undo_revives_neither_a_lock_nor_a_lease_and_refuses_a_large_write() {
     let lock = node.send(&post(format!("/v1/locks/deploy?lease={lease}"), "")).expect_status(200);
     assert_refused(node.send(&undo(lock.field("token").as_u64().unwrap())), "the queue of a lock");
     let released = write(node, &delete(format!("/v1/kv/deploy/{lease}")));
-    assert_refused(node.send(&undo(released)), "in the queue of a lock");
+    assert_refused(node.send(&undo(released)), "the queue of a lock");
     let revoked = write(node, &delete(format!("/v1/leases/{lease}")));
     assert_refused(node.send(&undo(revoked)), "\"member\" had lease");
 
@@ -139,13 +139,149 @@ fn an_undo_revives_neither_a_lock_nor_a_lease_and_refuses_a_large_write() {
     let large = write(node, &post("/v1/txn", r#"{"then":[{"op":"delete","prefix":"it"}]}"#));
     let detail = node.send(&undo(large)).expect_status(409).field("detail");
     let (_, line) = detail.as_str().unwrap().split_once("writes: ").unwrap();
-    node.shell(line, 0);
+    node.shell(&format!("{line} --yes"), 0);
     assert_eq!(node.scan_keys().len(), 3000);
 
     write(node, &put("/v1/kv/session?ttl=1h", "old"));
     let update = post("/v1/txn", r#"{"then":[{"op":"update","key":"session","value":"new"}]}"#);
     write(node, &undo(write(node, &update)));
     assert_eq!(node.send(&get("/v1/kv/session")).text(), "old");
+}
+
+#[test]
+fn a_summary_has_only_the_beginning_of_a_long_value() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    write(node, &put("/v1/kv/long", format!("a{}", "é".repeat(9000))));
+    let change = &records(node, &get("/v1/log?summary=true&key=long"))[0]["changes"][0];
+    assert!(change["value"] == format!("a{}", "é".repeat(8191)) && change["value_bytes"] == 18_001);
+}
+
+#[test]
+fn filters_exclude_prefixes_and_select_kinds_and_outcomes() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let [config, status, _] = ["config", "status", "member"]
+        .map(|key| write(node, &put(format!("/v1/kv/app/{key}"), "1")));
+    node.send(&put("/v1/kv/app/config", "2").header("If-None-Match", "*")).expect_status(412);
+    let undone = write(node, &undo(status));
+    assert_eq!(indexes(node, "prefix=app/&exclude=app/s&exclude=app/m"), [config, undone - 1]);
+    assert_eq!(indexes(node, "kind=undo&kind=leader&since=1w1h"), [1, undone]);
+    assert_eq!(indexes(node, "outcome=rejected&since=yesterday"), [undone - 1]);
+    node.send(&get("/v1/log?kind=typo")).expect_status(400);
+    let (shown, _) =
+        node.shell("bitacora log --exclude app/m --kind write --outcome applied -n 1", 0);
+    assert!(shown.ends_with("app/status = 1 (new)\n"), "{shown}");
+
+    write(node, &delete(format!("/v1/log?until={undone}")));
+    let (_, error) = node.shell("bitacora log app/config", 0);
+    assert!(error.contains(&format!("index {}", undone + 1)), "{error}");
+}
+
+#[test]
+fn a_write_can_be_undone_when_all_later_changes_were_undone() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let set = |value: &str| write(node, &put("/v1/kv/config", value.to_owned()));
+    let [good, wrong, worse] = ["good", "wrong", "worse"].map(set);
+    let (_, error) = node.shell(&format!("bitacora undo {wrong}"), 5);
+    assert!(error.contains(&format!("rollback --to {good} -- 'config'")), "{error}");
+    write(node, &undo(worse));
+    let (printed, _) = node.shell(&format!("bitacora undo {wrong}"), 0);
+    assert!(printed.ends_with("config = good (was wrong)\n"), "{printed}");
+    assert_refused(node.send(&undo(worse)), "has changed");
+
+    set("other");
+    set("good");
+    assert_refused(node.send(&undo(good)), "has changed");
+
+    let pairs: Json = ('a'..='z').map(|key| (key.to_string(), "")).collect();
+    let scattered = write(node, &post("/write", pairs.to_string()));
+    write(node, &put("/v1/kv/a", "later"));
+    assert_refused(node.send(&undo(scattered)), &format!("--to {} --all --dry-run", scattered - 1));
+}
+
+#[test]
+fn an_undo_brings_back_a_ttl_but_moves_no_key_between_leases() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let lease = || node.send(&post("/v1/leases", r#"{"ttl":"1h"}"#)).field("lease");
+    let [first, second] = [lease(), lease()];
+    let elect = |lease: &Json| {
+        write(node, &put(format!("/v1/kv/leader?lease={}", lease.as_str().unwrap()), ""))
+    };
+    elect(&first);
+    assert_refused(node.send(&undo(elect(&second))), "would move");
+    let released = write(node, &delete("/v1/kv/leader"));
+    write(node, &undo(elect(&first)));
+    assert_refused(node.send(&undo(released)), "would move");
+
+    write(node, &put("/v1/kv/visits?ttl=2h", "1"));
+    write(node, &post("/v1/kv/visits?op=add", ""));
+    for _ in 0..2 {
+        write(node, &undo(write(node, &delete("/v1/kv/visits"))));
+        let page = node.send(&get("/v1/kv?key=visits")).json();
+        let lease = page["items"][0]["lease"].as_str().unwrap();
+        assert_eq!(
+            json!([
+                page["items"][0]["value"],
+                page["lease_ttls_ms"][lease],
+                page["implicit_leases"]
+            ]),
+            json!(["2", 7_200_000, [lease]])
+        );
+    }
+}
+
+#[test]
+fn a_client_that_gives_up_a_lock_is_the_author_of_its_removal() {
+    let cluster = Cluster::start_secured(1, &[], &secret::new());
+    let node = &cluster.nodes[0];
+    let token = create_token(node, "ana", r#""read":["app/"],"write":["app/"]"#);
+    node.send(&post("/v1/locks/app/job?ttl=1h", "")).expect_status(200);
+    node.send(&post("/v1/locks/app/job?ttl=1h&timeout=2s", "").token(&token)).expect_status(409);
+    let removal = eventually("the client leaves the queue", WAIT_TIMEOUT, || {
+        records(node, &get("/v1/log?kind=lease")).pop()
+    });
+    assert_eq!(removal["author"], "ana");
+}
+
+#[test]
+fn denied_access_and_downloads_are_in_the_log_of_the_node() {
+    let cluster = Cluster::start_secured(1, &[], &secret::new());
+    let node = &cluster.nodes[0];
+    for (number, (rights, request, status)) in [
+        (r#""read":["app/"]"#, get("/v1/kv/payroll"), 403),
+        (r#""write":["app/"]"#, post("/v3/kv/put", r#"{"key":"eA=="}"#), 403),
+        (r#""read":[""]"#, get("/v1/backup"), 200),
+        (r#""read":[""]"#, get("/v1/kv"), 200),
+        (r#""read":[""]"#, post("/v3/kv/range", r#"{"key":"AA==","range_end":"AA=="}"#), 200),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let name = format!("suspect{number}");
+        node.send(&request.token(&create_token(node, &name, rights))).expect_status(status);
+        let event = if status == 200 { "download" } else { "refused" };
+        eventually(&format!("{event} by {name} is logged"), WAIT_TIMEOUT, || {
+            node.log_text()
+                .lines()
+                .any(|line| line.contains(event) && line.contains(&name))
+                .then_some(())
+        });
+    }
+}
+
+#[test]
+fn a_token_for_some_prefixes_lists_and_gets_its_keys() {
+    let cluster = Cluster::start_secured(1, &[], &secret::new());
+    let node = &cluster.nodes[0];
+    write(node, &post("/write", r#"{"a/x/1":"","b/1":"","c/1":""}"#));
+    let token = create_token(node, "ana", r#""read":["c/","a/x/","a/"]"#);
+    let run =
+        |command: &str| node.shell(&format!("BITACORA_TOKEN={token} bitacora {command}"), 0).0;
+    assert_eq!(run("list --keys-only"), "a/x/1\nc/1\n");
+    assert!(run("get c/1 -o json").contains(r#""key":"c/1""#));
 }
 
 #[test]
@@ -212,12 +348,8 @@ fn a_large_record_has_a_summary_and_each_reader_gets_all_its_changes() {
     let check = |node: &Node| {
         let summary =
             records(node, &get(format!("/v1/log?summary=true&reverse=true&from={index}&limit=1")));
-        let previous = &summary[0]["changes"][0]["prev"];
         assert_eq!(keys_of(&summary[0]), all_keys[..5]);
-        assert_eq!(
-            json!([summary[0]["omitted"], previous["value"], previous["value_bytes"]]),
-            json!([KEYS - 5, "é".repeat(128), 400])
-        );
+        assert_eq!(summary[0]["omitted"], KEYS - 5);
         node.shell(&format!("bitacora log --since {index} | grep 'and {} more'", KEYS - 3), 0);
         for query in ["", "&reverse=true"] {
             let page = records(node, &get(format!("/v1/log?from={index}&limit=1{query}")));

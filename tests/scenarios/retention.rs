@@ -105,5 +105,5 @@ fn the_log_marks_a_damaged_value_and_shows_the_other_records() {
         json!([old["damaged"], new["prev"]["damaged"], new["value"]]),
         json!([true, true, "new"])
     );
-    node.shell("bitacora log --key photo | grep 'photo = new (was <damaged on this node>)'", 0);
+    node.shell("bitacora log photo | grep 'photo = new (was <damaged on this node>)'", 0);
 }

@@ -1,4 +1,4 @@
-//! Undoing a mistake: reads at a time, `del --prefix`, `export` and `import`.
+//! Undoing a mistake: reads at a time, `rollback`, `export` and `import`.
 
 use bitacora_os::clock::rfc3339;
 use serde_json::{Value as Json, json};
@@ -44,28 +44,37 @@ fn a_prefix_is_put_back_as_it_was_with_its_bytes_types_and_expiry() {
     let lease = write(node, &post("/v1/leases", r#"{"ttl":"2h"}"#))["lease"].clone();
     write(node, &put(format!("/v1/kv/app/worker?lease={}", lease.as_str().unwrap()), "busy"));
     let (before, time) = (contents(node, "app/"), now(node));
-    assert!(before.contains(&json!({"key": "app/session", "value": "open", "ttl_ms": 3_600_000})));
+    assert!(before.contains(
+        &json!({"key": "app/session", "value": "open", "ttl_ms": 3_600_000, "implicit": true})
+    ));
 
     node.shell("bitacora del --prefix ''", 64);
     assert!(node.shell("bitacora put app/a --file /dev/zero", 1).1.contains("no node accepts"));
     let (_, advice) = node.shell("bitacora del --prefix app/", 0);
-    node.shell(advice.strip_prefix("to undo: ").unwrap(), 0);
+    let rollback = advice.strip_prefix("to undo: ").unwrap().trim_end();
+    let (shown, _) = node.shell(&format!("{rollback} --yes"), 0);
+    assert!(shown.contains("app/worker: skipped"), "{shown}");
+    node.shell(
+        &format!("bitacora export app/ --at {time} | bitacora import - --include-leased"),
+        0,
+    );
     assert_eq!(contents(node, "app/"), before);
     assert_eq!(node.send(&get("/v1/kv?key=app/worker")).field("items")[0]["lease"], lease);
 
     node.shell("bitacora put app/new 1 && bitacora put app/many/7 x && bitacora put apple 1", 0);
-    let undo = format!("bitacora export app/ --at {time} | bitacora import - --prune -o json");
+    let undo = format!("bitacora rollback --prefix app/ --to {time} --prune -o json");
     let (_, planned) = node.shell(&format!("{undo} --dry-run"), 0);
-    assert!(planned.contains("would delete app/new (was 1)\n"), "{planned}");
-    assert!(planned.contains("would write app/session = open (was open)\n"), "{planned}");
-    let summary: Json = serde_json::from_str(&node.shell(&undo, 0).0).unwrap();
-    // `app/session` has had another lease since the first undo.
-    assert_eq!((&summary["written"], &summary["deleted"]), (&json!(2), &json!(1)), "{summary}");
+    assert!(planned.contains("--- app/new\n+++ (none)\n-1\n"), "{planned}");
+    let summary: Json = serde_json::from_str(&node.shell(&format!("{undo} --yes"), 0).0).unwrap();
+    assert_eq!((&summary["written"], &summary["deleted"]), (&json!(1), &json!(1)), "{summary}");
     assert_eq!(contents(node, "app/"), before);
     node.send(&get("/v1/kv/apple")).expect_status(200);
 
     let url = other.nodes[0].url();
-    node.shell(&format!("bitacora export app/ | bitacora import - --url {url}"), 0);
+    node.shell(
+        &format!("bitacora export app/ | bitacora import - --include-leased --url {url}"),
+        0,
+    );
     assert_eq!(contents(&other.nodes[0], "app/"), before);
 }
 
@@ -88,7 +97,7 @@ fn undo_works_when_new_keys_or_longer_values_have_filled_the_state() {
         write(node, &put("/v1/kv/app/config", "bad"));
         let fill = |n| node.send(&hundred(folder, n, &"x".repeat(256)));
         assert_eq!((0..40).map(fill).find(|it| it.status != 200).unwrap().code(), "state_full");
-        node.shell(&format!("bitacora export app/ --at {index} | bitacora import - --prune"), 0);
+        node.shell(&format!("bitacora rollback --prefix app/ --to {index} --prune --yes"), 0);
         assert_eq!(contents(node, "app/"), before);
     }
 }
@@ -142,7 +151,94 @@ fn an_import_does_not_use_a_shorter_lease_that_has_the_old_id() {
     node.shell("bitacora export k >saved", 0);
     call("/v3/lease/revoke", r#"{"ID":5}"#);
     call("/v3/lease/grant", r#"{"ID":5,"TTL":600}"#);
-    node.shell("bitacora import saved", 0);
+    node.shell("bitacora import saved --include-leased", 0);
     call("/v3/lease/revoke", r#"{"ID":5}"#);
     node.shell("bitacora get k", 0);
+}
+
+#[test]
+fn a_rollback_and_an_import_leave_the_keys_of_leases_alone() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    node.shell("bitacora put db/leader old --lease $(bitacora lease grant 1h)", 0);
+    node.shell("bitacora put db/left 1 --lease $(bitacora lease grant 1h)", 0);
+    let index = &write(node, &put("/v1/kv/db/config", "good"))["index"];
+    node.shell("bitacora export db/ >saved && bitacora del db/left", 0);
+    node.shell("bitacora put db/leader new --lease $(bitacora lease grant 1h)", 0);
+    node.shell("bitacora put db/joined 1 --lease $(bitacora lease grant 1h)", 0);
+    let expected = contents(node, "db/");
+    for command in [&format!("rollback --prefix db/ --to {index} --yes"), "import saved"] {
+        write(node, &put("/v1/kv/db/config", "wrong"));
+        let (shown, _) = node.shell(&format!("bitacora {command} --prune 2>&1"), 0);
+        for key in ["joined", "leader", "left"] {
+            assert!(shown.contains(&format!("db/{key}: skipped")), "{shown}");
+        }
+        assert_eq!(contents(node, "db/"), expected);
+    }
+    node.shell(&format!("bitacora rollback db/leader --to {index} --yes"), 5);
+}
+
+#[test]
+fn a_rollback_obeys_its_globs_and_needs_its_history() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let pairs = r#"{"r/pods/shop/a":"1","r/svc/specs/shop/b":"1","r/events/shop/c":"1","r/pods/other/d":"1"}"#;
+    let index = &write(node, &post("/write", pairs))["index"];
+    node.shell(
+        "bitacora del --prefix r/ && bitacora put r/pods/shop/new 1 && bitacora put r/pods/new/e 1",
+        0,
+    );
+    let rollback = format!(
+        "bitacora rollback --prefix r/ --include 'r/*/shop/*' --exclude r/events/ --to {index} --yes"
+    );
+    let (shown, _) = node.shell(&rollback, 0);
+    assert!(shown.contains("r/pods/shop/new: created since"), "{shown}");
+    node.send(&get("/v1/kv/r/pods/shop/new")).expect_status(200);
+    node.shell(&format!("{rollback} --prune"), 0);
+    let keys = "r/pods/new/e\nr/pods/shop/a\nr/svc/specs/shop/b\n";
+    assert_eq!(node.shell("bitacora list --keys-only", 0).0, keys);
+    node.shell(&format!("bitacora rollback typo --to {index} --yes"), 3);
+    node.shell(&format!("{rollback} --exclude typo 2>&1 | grep 'typo matches no key'"), 0);
+
+    let last = &write(node, &put("/v1/kv/x", ""))["index"];
+    node.shell(&format!("bitacora discard --until {last}"), 0);
+    node.shell(&format!("bitacora rollback --prefix r/ --to {index} --prune --yes"), 1);
+    assert_eq!(node.shell("bitacora list r/ --keys-only", 0).0, keys);
+}
+
+/// Runs a command on a terminal. At its question, runs another command, and then says yes.
+const ANSWER_LATE: &str = r#"
+import os, pty, subprocess, sys
+master, slave = pty.openpty()
+asking = subprocess.Popen(sys.argv[1], shell=True, stdin=slave, stderr=subprocess.PIPE, text=True)
+assert any("[y/N]" in line for line in asking.stderr)
+subprocess.run(sys.argv[2], shell=True, check=True)
+os.write(master, b"y\n")
+sys.stderr.write(asking.stderr.read())
+sys.exit(asking.wait())
+"#;
+
+#[test]
+fn a_rollback_does_not_overwrite_a_write_that_its_diff_has_not_shown() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let pairs: Json = (0..2100).map(|n| (format!("app/{n}"), "old")).collect();
+    let index = &write(node, &post("/write", pairs.to_string()))["index"];
+    node.shell("bitacora del --prefix app/ && mkdir copies", 0);
+    let rollback = |keys: &str, late: &str| {
+        let rollback = format!("TMPDIR=copies bitacora rollback {keys} --to {index}");
+        node.shell(
+            &format!("python3 -c '{ANSWER_LATE}' '{rollback}' 'bitacora put {late} late'"),
+            5,
+        )
+    };
+    rollback("app/1 app/2", "app/2");
+    assert_eq!(node.scan_keys().len(), 1, "one transaction changes all keys or none");
+    assert_eq!(node.shell("ls copies", 0).0, "");
+
+    let (_, error) = rollback("--prefix app/", "app/7");
+    assert!(error.contains("cannot write app/7") && error.contains("2099 written"), "{error}");
+    assert_eq!(node.send(&get("/v1/kv/app/7")).text(), "late");
+    node.shell("ls -l copies | grep '^-rw-------' && bitacora import copies/*", 0);
+    assert_eq!(node.send(&get("/v1/kv/app/7")).text(), "old");
 }

@@ -6,8 +6,8 @@ use crate::error::CliError;
 use crate::exit::{Exit, run_until_signal};
 use crate::options::{ClientArgs, OutputArgs};
 use crate::{
-    bench, cluster, doctor, export, fault, import, kv, lease, lock, log, login, secret, status,
-    token, verify, watch,
+    bench, cluster, doctor, export, fault, import, kv, lease, lock, log, login, rollback, secret,
+    status, token, verify, watch,
 };
 
 // Not a doc comment: clap would take it for the description of the whole program.
@@ -25,8 +25,8 @@ pub enum ClientCommand {
     Put(kv::PutArgs),
     /// Print the value of a key
     ///
-    /// Prints the raw value, without a trailing newline. With -o json it prints the value
-    /// with its key, index and version.
+    /// Prints the raw value, without a trailing newline; on a terminal, with escapes. With -o json
+    /// it prints the value with its key, index and version.
     ///
     /// Example: bitacora get photo > photo.jpg
     Get(kv::GetArgs),
@@ -64,27 +64,36 @@ pub enum ClientCommand {
     Export(export::ExportArgs),
     /// Write the keys of an export to the cluster
     ///
-    /// Reads and checks the whole export first, and then writes the keys that differ. The exit code
-    /// is not 0 if any line fails.
+    /// Reads and checks the whole export first, and then writes the keys that differ. Skips keys
+    /// that have or had a client's lease. The exit code is not 0 if any line fails.
     ///
-    /// Example: bitacora export app/ --at 10m | bitacora import - --prune
+    /// Example: bitacora import app.ndjson --dry-run
     Import(import::ImportArgs),
     /// Show who changed what, when, and what it was before
     ///
     /// Prints the newest records, the oldest of them first. A write that was rejected or repeated
     /// says so. A token sees only the keys that it may read.
     ///
-    /// Example: bitacora log --key app/price --since 1d --diff
+    /// Example: bitacora log app/price --since 1d --diff
     ///
     /// Example: bitacora log --follow
     Log(log::LogArgs),
     /// Revert one write
     ///
-    /// Puts all keys of that write back, atomically. If one of them has changed since, nothing is
-    /// written.
+    /// Puts all keys of that write back, atomically. If one of them has a later change that was not
+    /// undone, nothing is written.
     ///
     /// Example: bitacora undo 42 --dry-run
     Undo(log::UndoArgs),
+    /// Put keys back as they were at an index or a time
+    ///
+    /// Shows the diff, and asks. Skips keys that have or had a client's lease, such as locks. Keys
+    /// that were created since stay, unless you pass --prune.
+    ///
+    /// Example: bitacora rollback app/price --to 42
+    ///
+    /// Example: bitacora rollback --prefix app/ --exclude '*/status' --to 10m --dry-run
+    Rollback(rollback::RollbackArgs),
     /// Discard the older history for ever
     ///
     /// Afterwards no client can read or undo these records, or read the keys as they were before
@@ -101,10 +110,6 @@ pub enum ClientCommand {
     ///
     /// Example: bitacora watch app/ --state
     Watch(watch::WatchArgs),
-    /// Show the change history of a key
-    ///
-    /// Example: bitacora history colour
-    History(watch::HistoryArgs),
     /// Grant, renew, revoke and list leases, whose keys expire without keep-alives
     ///
     /// Example: bitacora put worker/7 busy --lease "$(bitacora lease grant 30s)"
@@ -192,9 +197,9 @@ impl ClientCommand {
             Self::Import(args) => import::import(args).await,
             Self::Log(args) => run_until_signal(log::print_log(args)).await,
             Self::Undo(args) => log::undo(args).await,
+            Self::Rollback(args) => rollback::rollback(args).await,
             Self::Discard(args) => log::discard(args).await,
             Self::Watch(args) => run_until_signal(watch::watch(args)).await,
-            Self::History(args) => watch::history(args).await,
             Self::Lease(args) => lease::lease(args).await,
             Self::Lock(args) => lock::run_with_lock(args).await,
             Self::Status(args) => status::status(args).await,

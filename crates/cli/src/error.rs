@@ -35,6 +35,9 @@ pub enum CliError {
     /// `lock` has not run its command to the end.
     #[error("{0}")]
     NotRun(String),
+    /// Another client has changed what a write depends on.
+    #[error("{0}")]
+    Conflict(String),
     /// Any other error.
     #[error("{0}")]
     Other(String),
@@ -81,6 +84,7 @@ impl CliError {
             Self::CorruptBackup { .. } => "corrupt",
             Self::Io { .. } => "machine",
             Self::NotRun(_) => "not_run",
+            Self::Conflict(_) => "precondition_failed",
             Self::Other(_) => "failed",
         };
         let mut document = json!({"code": code, "detail": self.to_string()});
@@ -105,6 +109,7 @@ impl CliError {
             }
             Self::Request(error) if is_denied(error) => Exit::Denied,
             Self::Usage(_) | Self::Request(Error::NotSent(_)) => Exit::Usage,
+            Self::Conflict(_) => Exit::ConditionFailed,
             Self::CorruptBackup { .. } => Exit::Corrupt,
             Self::NotRun(_) | Self::Request(Error::LockLost(_)) => Exit::NotRun,
             Self::Io { source, .. } if disk::is_disk_failure(source) => Exit::Disk,

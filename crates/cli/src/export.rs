@@ -1,16 +1,20 @@
 //! `bitacora export`, and the format of an export, which `docs/internals/formats.md` describes.
 
+use std::collections::VecDeque;
+use std::fmt;
 use std::io::{self, IsTerminal};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora_api::{PAGE_MAX, Page};
+use bitacora_api::{Item, PAGE_MAX, Page};
 use bitacora_client::{Client, Error, Method, Request};
+use bitacora_types::{Key, LeaseId, Value, format_duration};
 use serde::{Deserialize, Serialize};
 
 use super::error::CliError;
 use super::exit::Exit;
-use super::kv::AT_HELP;
+use super::kv::{AT_HELP, format_key};
 use super::options::ClientArgs;
 use super::output;
 use super::progress::Progress;
@@ -39,10 +43,13 @@ pub(super) struct Header {
     pub cluster_id: String,
     pub index: u64,
     pub prefix: String,
+    /// It has only some of the keys with this prefix.
+    #[serde(rename = "partial", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_partial: bool,
 }
 
 /// One key. Bytes that are not UTF-8 are in base64.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct KeyLine {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -60,25 +67,113 @@ pub(super) struct KeyLine {
     /// The TTL of the lease.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
+    /// `ttl=` has created the lease for this key.
+    #[serde(rename = "implicit", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_implicit: bool,
+    /// Only of a key that was just read from a node.
+    #[serde(skip)]
+    pub modify_index: Option<u64>,
+}
+
+/// A valid [`KeyLine`].
+pub(super) struct Entry {
+    pub key: Key,
+    pub value: Value,
+    pub expiry: Expiry,
+    /// The same, to show it.
+    pub item: Item,
+}
+
+/// When a key expires.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Expiry {
+    Never,
+    /// It was set with `ttl=`.
+    Ttl {
+        ttl_ms: u64,
+    },
+    /// It has a client's lease.
+    Lease {
+        id: String,
+        ttl_ms: u64,
+    },
+}
+
+impl fmt::Display for Expiry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Never => f.write_str("never"),
+            Self::Ttl { ttl_ms } => {
+                write!(f, "ttl {}", format_duration(Duration::from_millis(*ttl_ms)))
+            }
+            Self::Lease { id, .. } => write!(f, "lease {id}"),
+        }
+    }
+}
+
+impl Entry {
+    pub(super) fn has_content_of(&self, other: &Self) -> bool {
+        self.value == other.value && self.expiry == other.expiry
+    }
 }
 
 impl KeyLine {
-    /// The lines for a page of a list.
-    pub(super) fn from_page(page: Page) -> impl Iterator<Item = Self> {
-        page.items.into_iter().map(move |item| Self {
+    fn new(item: Item, page: &Page) -> Self {
+        Self {
             ttl_ms: item.lease.as_ref().and_then(|lease| page.lease_ttls_ms.get(lease)).copied(),
+            is_implicit: item.lease.as_ref().is_some_and(|it| page.implicit_leases.contains(it)),
             key: item.key_base64.is_none().then_some(item.key),
             key_base64: item.key_base64,
             value: item.value,
             value_base64: item.value_base64,
             content_type: item.content_type,
             lease: item.lease,
-        })
+            modify_index: item.modify_index,
+        }
+    }
+
+    fn key_bytes(&self) -> Result<Vec<u8>, String> {
+        decode_field("key", self.key.clone(), self.key_base64.clone())
+    }
+
+    /// The error says which field is not valid.
+    pub(super) fn decode(self) -> Result<Entry, String> {
+        let key = Key::new(self.key_bytes()?)?;
+        let bytes = decode_field("value", self.value.clone(), self.value_base64.clone())?;
+        let value =
+            Value::with_content_type(bytes, self.content_type.as_deref().unwrap_or_default())?;
+        let expiry = match (self.lease, self.ttl_ms) {
+            (None, None) => Expiry::Never,
+            (Some(_), Some(ttl_ms)) if self.is_implicit => Expiry::Ttl { ttl_ms },
+            (Some(id), Some(ttl_ms)) => {
+                Expiry::Lease { id: id.parse::<LeaseId>()?.to_string(), ttl_ms }
+            }
+            _ => return Err("expected both lease and ttl_ms, or neither".to_owned()),
+        };
+        let item = Item {
+            key: self.key.unwrap_or_default(),
+            key_base64: self.key_base64,
+            value: self.value,
+            value_base64: self.value_base64,
+            content_type: self.content_type,
+            modify_index: self.modify_index,
+            ..Item::default()
+        };
+        Ok(Entry { key, value, expiry, item })
     }
 }
 
+/// A key in base64, as [`format_key`] shows it.
+pub(super) fn display_key(base64: &str) -> String {
+    let item = match String::from_utf8(BASE64.decode(base64).unwrap_or_default()) {
+        Ok(key) => Item { key, ..Item::default() },
+        Err(_) => Item { key_base64: Some(base64.to_owned()), ..Item::default() },
+    };
+    format_key(&item)
+}
+
 /// The bytes of the field `name` or `name_base64`.
-pub(super) fn decode_field(
+fn decode_field(
     name: &str,
     text: Option<String>,
     base64: Option<String>,
@@ -90,64 +185,120 @@ pub(super) fn decode_field(
     }
 }
 
-/// The pages of a list, all at the index of the first one.
-pub(super) struct Pages<'a> {
+type KeyFilter = Box<dyn Fn(&[u8]) -> bool>;
+
+/// Reads the keys of some lists, all at the index of the first page.
+pub(super) struct KeyReader<'a> {
     client: &'a Client,
-    /// `None` after the last page.
-    next: Option<Request>,
+    /// The pages that are known and not read yet.
+    requests: VecDeque<Request>,
+    at: Option<String>,
+    is_selected: KeyFilter,
+    lines: VecDeque<KeyLine>,
+    /// Both are known after the first page.
+    cluster_id: String,
+    index: u64,
 }
 
-impl<'a> Pages<'a> {
-    pub(super) fn new(client: &'a Client, first: Request) -> Self {
-        Self { client, next: Some(first.query("limit", Some(PAGE_MAX))) }
+impl<'a> KeyReader<'a> {
+    /// Without `at`, it reads the current keys.
+    pub(super) fn new(client: &'a Client, lists: Vec<Request>, at: Option<String>) -> Self {
+        Self {
+            client,
+            requests: lists.into_iter().map(|list| list.query("limit", Some(PAGE_MAX))).collect(),
+            at,
+            is_selected: Box::new(|_| true),
+            lines: VecDeque::new(),
+            cluster_id: String::new(),
+            index: 0,
+        }
     }
 
-    pub(super) async fn next(&mut self) -> Result<Option<Page>, Error> {
-        let Some(mut request) = self.next.take() else { return Ok(None) };
-        let page: Page = self.client.send(&request).await?.json()?;
-        request.query.retain(|(name, _)| !["at", "cursor"].contains(name));
-        let next = |cursor| request.query("at", page.index).query("cursor", Some(cursor));
-        self.next = page.next_cursor.as_ref().map(next);
-        Ok(Some(page))
+    pub(super) fn with_filter(self, is_selected: impl Fn(&[u8]) -> bool + 'static) -> Self {
+        Self { is_selected: Box::new(is_selected), ..self }
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<KeyLine>, Error> {
+        while self.lines.is_empty()
+            && let Some(request) = self.requests.pop_front()
+        {
+            self.read_page(request).await?;
+        }
+        Ok(self.lines.pop_front())
+    }
+
+    /// Call [`Self::next`] first.
+    pub(super) fn cluster_id(&self) -> &str {
+        &self.cluster_id
+    }
+
+    /// Call [`Self::next`] first.
+    pub(super) fn header(&self, prefix: String) -> Header {
+        Header {
+            format: FORMAT.to_owned(),
+            version: VERSION,
+            cluster_id: self.cluster_id.clone(),
+            index: self.index,
+            prefix,
+            is_partial: false,
+        }
+    }
+
+    async fn read_page(&mut self, mut request: Request) -> Result<(), Error> {
+        let response = self.client.send(&request.clone().query("at", self.at.as_ref())).await?;
+        let mut page: Page = response.json()?;
+        for item in std::mem::take(&mut page.items) {
+            let line = KeyLine::new(item, &page);
+            let invalid = |reason| Error::InvalidResponse { url: response.url.clone(), reason };
+            if (self.is_selected)(&line.key_bytes().map_err(invalid)?) {
+                self.lines.push_back(line);
+            }
+        }
+        if page.next_cursor.is_some() {
+            request.query.retain(|(name, _)| *name != "cursor");
+            self.requests.push_front(request.query("cursor", page.next_cursor));
+        }
+        self.index = page.index.unwrap_or_default();
+        self.at = Some(self.index.to_string());
+        self.cluster_id = page.cluster_id;
+        Ok(())
     }
 }
 
 /// Prints an export to stdout.
 pub async fn export(args: ExportArgs) -> Result<Exit, CliError> {
     let prefix = args.prefix.unwrap_or_default();
-    let first = Request::new(Method::GET, "/v1/kv").query("prefix", Some(&prefix));
-    let first = first.query("at", args.at).timeout(args.client.timeout);
-    if let Some(exit) = args.client.print_curl_if_requested(&first)? {
+    let list = Request::new(Method::GET, "/v1/kv").query("prefix", Some(&prefix));
+    let list = list.timeout(args.client.timeout);
+    if let Some(exit) =
+        args.client.print_curl_if_requested(&list.clone().query("at", args.at.as_ref()))?
+    {
         return Ok(exit);
     }
     let client = args.client.client()?;
-    let mut pages = Pages::new(&client, first);
+    let mut reader = KeyReader::new(&client, vec![list], args.at);
     // On a terminal, the lines themselves show the progress.
     let mut progress = (!io::stdout().is_terminal()).then(|| Progress::keys("exporting", None));
-    let (mut first_index, mut keys) = (None, 0);
-    while let Some(page) = pages.next().await? {
-        let (mut text, count) = (String::new(), page.items.len());
-        if first_index.is_none() {
-            let (format, cluster_id) = (FORMAT.to_owned(), page.cluster_id.clone());
-            let (index, prefix) = (page.index.unwrap_or_default(), prefix.clone());
-            text = to_line(&Header { format, version: VERSION, cluster_id, index, prefix });
-            first_index = Some(index);
-        }
-        text.extend(KeyLine::from_page(page).map(|line| to_line(&line)));
-        if !output::print_bytes(text.as_bytes()) {
+    let mut next = reader.next().await?;
+    let header = reader.header(prefix);
+    output::print_bytes(to_line(&header).as_bytes());
+    let mut keys = 0_u64;
+    while let Some(line) = next {
+        if !output::print_bytes(to_line(&line).as_bytes()) {
             return Ok(Exit::Ok);
         }
-        keys += count;
+        keys += 1;
         if let Some(progress) = &mut progress {
-            progress.advance(count);
+            progress.advance(1);
         }
+        next = reader.next().await?;
     }
     drop(progress);
-    output::print_stderr(&format!("exported {keys} keys at index {}", first_index.unwrap_or(0)));
+    output::print_stderr(&format!("exported {keys} keys at index {}", header.index));
     output::print_line(END_LINE);
     Ok(Exit::Ok)
 }
 
-fn to_line(document: &impl Serialize) -> String {
+pub(super) fn to_line(document: &impl Serialize) -> String {
     serde_json::to_string(document).unwrap_or_default() + "\n"
 }

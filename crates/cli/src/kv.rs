@@ -4,19 +4,20 @@ use std::path::PathBuf;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora_api::{Effect, Item, OperationResult, PAGE_MAX, Page, Receipt};
+use bitacora_api::{Effect, Item, OperationResult, PAGE_MAX, Page, Receipt, Token, TokenPrefix};
 use bitacora_client::tools::key_path;
-use bitacora_client::{Method, Request};
+use bitacora_client::{Client, Error, Method, Request};
 use bitacora_types::{Key, LeaseId};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde_json::json;
 
 use super::curl::{BodySource, curl_command_with_body};
-use super::error::CliError;
+use super::error::{CliError, is_denied};
 use super::exit::Exit;
 use super::options::{ClientArgs, parse_acks};
 use super::output::shell_quote;
 use super::output::{self, OutputFormat, escape_and_truncate, or_dash};
+use super::token::whoami_request;
 
 /// The help of `--at`.
 pub(super) const AT_HELP: &str = "Read an earlier state: after a log index, this long ago (10m), \
@@ -93,7 +94,7 @@ pub struct DelArgs {
     write: WriteArgs,
 }
 
-fn parse_prefix(text: &str) -> Result<String, &'static str> {
+pub(super) fn parse_prefix(text: &str) -> Result<String, &'static str> {
     let reason = "the empty prefix matches all keys; use --all if you mean that";
     if text.is_empty() { Err(reason) } else { Ok(text.to_owned()) }
 }
@@ -231,11 +232,14 @@ pub async fn del(args: DelArgs) -> Result<Exit, CliError> {
     let body = Some(BodySource::Inline(body.into()));
     let receipt = args.write.send(json_request("/v1/txn"), body, |it| Some(describe(it))).await?;
     if let Some(receipt) = receipt.filter(|receipt| count(receipt) != Some(0)) {
-        let (prefix, before) = (shell_quote(&prefix), receipt.index.saturating_sub(1));
+        let before = receipt.index.saturating_sub(1);
         let urls = args.write.client.url_option();
-        output::print_stderr(&format!(
-            "to undo: bitacora export --at {before}{urls} -- {prefix} | bitacora import -{urls}"
-        ));
+        let keys = if args.all {
+            "--all".to_owned()
+        } else {
+            format!("--prefix={}", shell_quote(&prefix))
+        };
+        output::print_stderr(&format!("to undo: bitacora rollback --to {before}{urls} {keys}"));
     }
     Ok(Exit::Ok)
 }
@@ -283,23 +287,26 @@ impl WriteArgs {
     }
 }
 
-/// Prints the bytes of a value, unchanged.
+/// Prints the bytes of a value.
 pub async fn get(GetArgs { key, read }: GetArgs) -> Result<Exit, CliError> {
-    let request = read.add_to(Request::new(Method::GET, checked_key_path(&key)?), read.at.as_ref());
+    let request = match read.client.output {
+        OutputFormat::Table => Request::new(Method::GET, checked_key_path(&key)?),
+        // The list returns the whole item, also if the value is not text.
+        OutputFormat::Json => {
+            Request::new(Method::GET, "/v1/kv").query("key", Some(key.to_string_lossy()))
+        }
+    };
+    let request = read.add_to(request, read.at.as_ref());
     if let Some(exit) = read.client.print_curl_if_requested(&request)? {
         return Ok(exit);
     }
-    let client = read.client.client()?;
+    let response = read.client.client()?.send(&request).await?;
     if read.client.output == OutputFormat::Table {
-        output::print_bytes(&client.send(&request).await?.body);
+        output::print_bytes(&response.body);
         return Ok(Exit::Ok);
     }
-    // For JSON the whole item is needed. The list returns it, also if the value is not text.
-    let item = Request::new(Method::GET, "/v1/kv")
-        .query("start", Some(key.to_string_lossy()))
-        .query("limit", Some(1));
-    let page: Page = client.send(&read.add_to(item, read.at.as_ref())).await?.json()?;
-    let Some(item) = page.items.first().filter(|item| item.key == *key.to_string_lossy()) else {
+    let page: Page = response.json()?;
+    let Some(item) = page.items.first() else {
         let why = "there is no such key";
         output::print_line(
             &serde_json::json!({"code": "key_not_found", "detail": why}).to_string(),
@@ -313,36 +320,88 @@ pub async fn get(GetArgs { key, read }: GetArgs) -> Result<Exit, CliError> {
 
 /// Lists keys, one page after another.
 pub async fn list(args: ListArgs) -> Result<Exit, CliError> {
-    let options = &args.read.client;
-    let client = options.client()?;
-    let mut left = args.limit.unwrap_or(u64::MAX);
-    let (mut cursor, mut at) = (None, args.read.at.clone());
-    while left > 0 {
-        let is_first = cursor.is_none();
-        let request = Request::new(Method::GET, "/v1/kv")
-            .query("prefix", args.prefix.as_ref())
-            .query("start", args.start.as_ref())
-            .query("end", args.end.as_ref())
-            .query("limit", Some(left.min(PAGE_MAX)))
-            .query("cursor", cursor)
-            .query("keys_only", args.keys_only.then_some(true));
-        let request = args.read.add_to(request, at.as_ref());
-        if let Some(exit) = options.print_curl_if_requested(&request)? {
-            return Ok(exit);
-        }
-        let page: Page = client.send(&request).await?.json()?;
-        left = left.saturating_sub(page.items.len() as u64);
-        let text = format_page(&page, options.output, args.keys_only, is_first);
-        if !text.is_empty() && !output::print_line(&text) {
-            break;
-        }
-        // An age would mean another index for each page.
-        (cursor, at) = (page.next_cursor, at.and(page.index).map(|index| index.to_string()));
-        if cursor.is_none() {
-            break;
-        }
+    let limit = args.limit.unwrap_or(u64::MAX);
+    let first = args.request(args.prefix.as_deref(), limit, args.read.at.as_ref());
+    if let Some(exit) = args.read.client.print_curl_if_requested(&first)? {
+        return Ok(exit);
+    }
+    let client = args.read.client.client()?;
+    let mut lister =
+        Lister { args: &args, client, left: limit, at: args.read.at.clone(), is_first: true };
+    let denied = match lister.print(args.prefix.as_deref()).await {
+        Err(error) if is_denied(&error) && args.prefix.is_none() && lister.is_first => error,
+        listed => return Ok(listed.map(|()| Exit::Ok)?),
+    };
+    let prefixes = readable_prefixes(&lister.client).await?;
+    if prefixes.is_empty() {
+        return Err(denied.into());
+    }
+    output::print_stderr("the token may read only some keys, so these may not be all");
+    for prefix in &prefixes {
+        lister.print(Some(prefix)).await?;
     }
     Ok(Exit::Ok)
+}
+
+/// The prefixes that the token may read, in order. None includes another.
+async fn readable_prefixes(client: &Client) -> Result<Vec<String>, Error> {
+    let token: Token = client.send(&whoami_request()).await?.json()?;
+    let mut prefixes = Vec::new();
+    for prefix in token.read.into_iter().flatten() {
+        if let TokenPrefix::Text(text) = prefix {
+            prefixes.push(text);
+        }
+    }
+    prefixes.sort();
+    prefixes.dedup_by(|next, kept| next.starts_with(kept.as_str()));
+    Ok(prefixes)
+}
+
+impl ListArgs {
+    fn request(&self, prefix: Option<&str>, limit: u64, at: Option<&String>) -> Request {
+        let request = Request::new(Method::GET, "/v1/kv")
+            .query("prefix", prefix)
+            .query("start", self.start.as_ref())
+            .query("end", self.end.as_ref())
+            .query("limit", Some(limit.min(PAGE_MAX)))
+            .query("keys_only", self.keys_only.then_some(true));
+        self.read.add_to(request, at)
+    }
+}
+
+struct Lister<'a> {
+    args: &'a ListArgs,
+    client: Client,
+    /// How many more keys to print.
+    left: u64,
+    at: Option<String>,
+    is_first: bool,
+}
+
+impl Lister<'_> {
+    async fn print(&mut self, prefix: Option<&str>) -> Result<(), Error> {
+        let args = self.args;
+        let mut cursor = None;
+        while self.left > 0 {
+            let request = args.request(prefix, self.left, self.at.as_ref()).query("cursor", cursor);
+            let page: Page = self.client.send(&request).await?.json()?;
+            self.left = self.left.saturating_sub(page.items.len() as u64);
+            let text = format_page(&page, args.read.client.output, args.keys_only, self.is_first);
+            self.is_first = false;
+            if !text.is_empty() && !output::print_line(&text) {
+                self.left = 0;
+            }
+            // An age would mean another index for each page.
+            if self.at.is_some() {
+                self.at = page.index.map(|index| index.to_string());
+            }
+            cursor = page.next_cursor;
+            if cursor.is_none() {
+                break;
+            }
+        }
+        Ok(())
+    }
 }
 
 fn format_page(page: &Page, format: OutputFormat, keys_only: bool, is_first: bool) -> String {
@@ -356,7 +415,7 @@ fn format_page(page: &Page, format: OutputFormat, keys_only: bool, is_first: boo
     }
     let items = page.items.iter();
     if keys_only {
-        return items.map(|item| format_key(item, usize::MAX)).collect::<Vec<_>>().join("\n");
+        return items.map(format_key).collect::<Vec<_>>().join("\n");
     }
     let rows: Vec<Vec<String>> = items.map(item_row).collect();
     let text = output::format_table(&["KEY", "INDEX", "VERSION", "VALUE"], &rows);
@@ -366,7 +425,7 @@ fn format_page(page: &Page, format: OutputFormat, keys_only: bool, is_first: boo
 
 fn item_row(item: &Item) -> Vec<String> {
     vec![
-        format_key(item, 60),
+        format_key(item),
         or_dash(item.modify_index),
         or_dash(item.version),
         format_value(item, 60),
@@ -374,12 +433,10 @@ fn item_row(item: &Item) -> Vec<String> {
 }
 
 /// A key as text. A binary key is shown as in a URL, with which curl can read it.
-pub fn format_key(item: &Item, max: usize) -> String {
+pub fn format_key(item: &Item) -> String {
     match item.key_base64.as_ref().map(|text| BASE64.decode(text)) {
-        Some(Ok(bytes)) => {
-            escape_and_truncate(&percent_encode(&bytes, NON_ALPHANUMERIC).to_string(), max)
-        }
-        _ => escape_and_truncate(&item.key, max),
+        Some(Ok(bytes)) => percent_encode(&bytes, NON_ALPHANUMERIC).to_string(),
+        _ => output::escape(&item.key),
     }
 }
 

@@ -7,13 +7,14 @@ mod format;
 
 use bitacora_api::{LogEvent, PAGE_MAX, Receipt, UndoPlan};
 use bitacora_client::tools::{ResumableStream, StreamEvent, is_explicit_node_list};
-use bitacora_client::{Client, Error, Method, Request, Response};
+use bitacora_client::{Client, Error, Method, Request, RequestKind, Response};
 use bitacora_types::Key;
 
-use self::format::{format_diff, format_record};
+use self::format::format_record;
+use super::diff::{format_change, format_diff};
 use super::error::CliError;
 use super::exit::Exit;
-use super::kv::{MOMENT, WriteArgs};
+use super::kv::{MOMENT, WriteArgs, parse_prefix};
 use super::options::ClientArgs;
 use super::output::{self, OutputFormat};
 
@@ -24,15 +25,27 @@ const STALENESS_WARNING_MS: u64 = 2_000;
 #[derive(Debug, clap::Args)]
 pub struct LogArgs {
     /// Show only this key
-    #[arg(long, conflicts_with = "prefix")]
+    #[arg(conflicts_with = "prefix")]
     key: Option<Key>,
+    /// As 0.2.0 has named the key
+    #[arg(long = "key", hide = true, conflicts_with_all = ["key", "prefix"])]
+    key_option: Option<Key>,
     /// Show only keys with this prefix
     #[arg(long)]
     prefix: Option<String>,
+    /// Hide keys with this prefix. May be repeated
+    #[arg(long, value_name = "PREFIX", value_parser = parse_prefix)]
+    exclude: Vec<String>,
+    /// Show only records of these kinds, such as write,undo
+    #[arg(long, value_delimiter = ',')]
+    kind: Vec<String>,
+    /// Show only records with these outcomes
+    #[arg(long, value_delimiter = ',', value_parser = ["applied", "rejected", "duplicate"])]
+    outcome: Vec<String>,
     /// Show only records of this token, cert:NAME, system:anonymous or system:cluster
     #[arg(long, value_name = "NAME")]
     author: Option<String>,
-    /// Show no older records: an index, an age (1h), a date in UTC (2026-12-31), or a time
+    /// Show no older records: an index, an age (1h30m), a date in UTC (2026-12-31, yesterday), or a time
     /// (2026-12-31T23:59:00Z)
     #[arg(long, value_name = MOMENT)]
     since: Option<String>,
@@ -46,9 +59,9 @@ pub struct LogArgs {
     #[arg(long, short, conflicts_with = "follow")]
     reverse: bool,
     /// Maximum number of records; with --follow, of the newest ones that exist already
-    #[arg(long, default_value = "100")]
+    #[arg(long, short = 'n', default_value = "100")]
     limit: u64,
-    /// Show each changed key with the lines that differ
+    /// Show each changed key with the fields or lines that differ
     #[arg(long)]
     diff: bool,
     /// Stream new records as they are committed
@@ -88,7 +101,8 @@ fn parse_last_index(text: &str) -> Result<u64, String> {
 }
 
 /// Prints the log.
-pub async fn print_log(args: LogArgs) -> Result<Exit, CliError> {
+pub async fn print_log(mut args: LogArgs) -> Result<Exit, CliError> {
+    args.key = args.key.or(args.key_option.take());
     let mut client = args.client.client()?;
     if args.follow && (args.from.is_some() || args.client.curl) {
         let request = args.request(args.since.as_ref()).query("from", args.from.as_ref());
@@ -132,6 +146,7 @@ pub async fn print_log(args: LogArgs) -> Result<Exit, CliError> {
     if is_empty && args.limit > 0 {
         let hint = if args.key.is_some() { "; for several keys, use --prefix" } else { "" };
         output::print_stderr(&format!("no record matches{hint}"));
+        report_history_start(&pages.client).await?;
     }
     if let Some(next) = pages.from.filter(|_| !is_empty) {
         let option = if is_reverse == args.reverse { "--from" } else { "--until" };
@@ -140,10 +155,29 @@ pub async fn print_log(args: LogArgs) -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
+/// Says where the history begins, if older records are gone.
+async fn report_history_start(client: &Client) -> Result<(), Error> {
+    let first =
+        Request::new(Method::GET, "/v1/log").query("since", Some(0)).query("until", Some(0));
+    match client.send(&first).await {
+        Err(Error::Refused { problem, .. }) if problem.code == "compacted" => {
+            output::print_stderr(&problem.detail);
+            Ok(())
+        }
+        response => response.map(drop),
+    }
+}
+
 impl LogArgs {
     fn request(&self, since: Option<&String>) -> Request {
         let is_summary = !self.diff && self.client.output == OutputFormat::Table;
-        Request::new(Method::GET, "/v1/log")
+        let mut request = Request::new(Method::GET, "/v1/log");
+        for (name, values) in
+            [("exclude", &self.exclude), ("kind", &self.kind), ("outcome", &self.outcome)]
+        {
+            request.query.extend(values.iter().map(|value| (name, value.clone())));
+        }
+        request
             .query("key", self.key.as_ref().map(Key::to_string_lossy))
             .query("prefix", self.prefix.as_ref())
             .query("author", self.author.as_ref())
@@ -252,14 +286,39 @@ fn warn_if_stale(response: &Response) {
 /// Reverts a write, or shows what that would change.
 pub async fn undo(UndoArgs { index, dry_run, write }: UndoArgs) -> Result<Exit, CliError> {
     let request = Request::new(Method::POST, format!("/v1/log/{index}/undo"));
+    let plan_request = request.clone().query("dry_run", Some(true)).timeout(write.client.timeout);
+    let plan_request = plan_request.with_kind(RequestKind::Read);
+    let with_urls = |error| add_url_option(error, &write.client);
     if dry_run {
-        let request = request.query("dry_run", Some(true)).timeout(write.client.timeout);
-        write.client.send_and_print(&request, |plan: &UndoPlan| format_diff(&plan.changes)).await?;
+        let format = |plan: &UndoPlan| format_diff(&plan.changes);
+        write.client.send_and_print(&plan_request, format).await.map_err(with_urls)?;
         output::print_stderr("this was a dry run: nothing was changed");
         return Ok(Exit::Ok);
     }
-    write.send(request, None, |_: &Receipt| Some(format!("index {index} is undone"))).await?;
+    // The record determines the changes, so the undo makes exactly these, or none.
+    let mut plan = UndoPlan::default();
+    if write.client.output == OutputFormat::Table && !write.client.curl {
+        let planned = write.client.client()?.send(&plan_request).await;
+        plan = planned.map_err(|error| with_urls(error.into()))?.json()?;
+    }
+    let effect = |_: &Receipt| Some(format!("index {index} is undone"));
+    write.send(request, None, effect).await.map_err(with_urls)?;
+    for change in &plan.changes {
+        output::print_line(&format!("  {}", format_change(change)));
+    }
     Ok(Exit::Ok)
+}
+
+/// Makes the `rollback` command in a refusal use the same nodes.
+fn add_url_option(mut error: CliError, client: &ClientArgs) -> CliError {
+    const COMMAND: &str = "bitacora rollback";
+    // The text before the command may quote any key.
+    if let CliError::Request(Error::Refused { problem, .. }) = &mut error
+        && let Some(start) = problem.detail.rfind(COMMAND)
+    {
+        problem.detail.insert_str(start + COMMAND.len(), &client.url_option());
+    }
+    error
 }
 
 /// Discards the older records.

@@ -4,7 +4,8 @@
 //! output is dropped. Any other error of stdout is kept until the process ends ([`stdout_error`]),
 //! so no command has to handle it.
 
-use std::io::{self, ErrorKind, Write};
+use std::fmt::Write as _;
+use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::sync::OnceLock;
 
 static IS_COMMAND: OnceLock<fn(&str) -> bool> = OnceLock::new();
@@ -32,10 +33,38 @@ pub fn print_line(text: &str) -> bool {
     print_bytes(format!("{text}\n").as_bytes())
 }
 
-/// Writes bytes to stdout, unchanged. Returns `false` if stdout accepts no more output.
+/// Writes bytes to stdout: unchanged, unless it is a terminal. Returns `false` if stdout accepts no
+/// more output.
 pub fn print_bytes(bytes: &[u8]) -> bool {
     let mut stdout = io::stdout().lock();
-    record_stdout_result(stdout.write_all(bytes).and_then(|()| stdout.flush()))
+    let written = if stdout.is_terminal() {
+        stdout.write_all(for_terminal(bytes).as_bytes())
+    } else {
+        stdout.write_all(bytes)
+    };
+    record_stdout_result(written.and_then(|()| stdout.flush()))
+}
+
+/// Keeps lines and tabs. The escapes are those of JSON, so that a document stays valid.
+fn for_terminal(bytes: &[u8]) -> String {
+    let Ok(text) = str::from_utf8(bytes) else { return describe_binary(bytes.len()) };
+    let mut out = String::with_capacity(text.len());
+    for c in text.chars() {
+        if is_hidden(c) && !matches!(c, '\n' | '\t') {
+            // Writing to a String cannot fail.
+            let _ = write!(out, "\\u{:04x}", u32::from(c));
+        } else {
+            out.push(c);
+        }
+    }
+    out
+}
+
+/// Whether a character controls a terminal, is invisible, or changes the direction of the text.
+fn is_hidden(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')
+        || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Keeps an error of stdout for [`stdout_error`], unless the reader has closed the pipe. Returns
@@ -62,8 +91,13 @@ pub fn print_message(text: &str) -> bool {
 /// Prints a line to stderr: progress, warnings and errors. Its commands work as printed
 /// ([`with_invocation_path`]).
 pub fn print_stderr(text: &str) {
+    print_stderr_verbatim(&with_invocation_path(text));
+}
+
+/// Prints a line to stderr that has no commands, but may have keys and values.
+pub fn print_stderr_verbatim(text: &str) {
     // If stderr fails, there is nowhere left to report it.
-    let _ = writeln!(io::stderr().lock(), "{}", with_invocation_path(text));
+    let _ = writeln!(io::stderr().lock(), "{}", for_terminal(text.as_bytes()));
 }
 
 /// Makes the commands in a text work as printed: `bitacora status` becomes
@@ -112,7 +146,12 @@ pub fn describe_binary(bytes: usize) -> String {
     format!("({bytes} bytes, not text)")
 }
 
-/// Escapes control characters and cuts the text after `max` characters.
+/// Escapes control characters and invisible ones.
+pub fn escape(text: &str) -> String {
+    escape_and_truncate(text, usize::MAX)
+}
+
+/// Like [`escape`], and cuts the text after `max` characters.
 pub fn escape_and_truncate(text: &str, max: usize) -> String {
     let mut out = String::new();
     for (count, c) in text.chars().enumerate() {
@@ -120,7 +159,7 @@ pub fn escape_and_truncate(text: &str, max: usize) -> String {
             out.push('…');
             break;
         }
-        if c.is_control() {
+        if is_hidden(c) {
             out.extend(c.escape_default());
         } else {
             out.push(c);
@@ -187,6 +226,7 @@ mod tests {
         assert_eq!(escape_and_truncate("a\x1b[2Jb\n", 20), "a\\u{1b}[2Jb\\n");
         assert_eq!(escape_and_truncate("ñandú", 3), "ñan…");
         assert_eq!(escape_and_truncate("ñan", 3), "ñan");
+        assert_eq!(for_terminal("a\x1b\u{9b}\u{202e}\n".as_bytes()), "a\\u001b\\u009b\\u202e\n");
     }
 
     #[test]

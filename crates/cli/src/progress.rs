@@ -61,7 +61,12 @@ impl Progress {
 
     /// Prints a line to stderr, above the bar.
     pub fn print_stderr(&self, text: &str) {
-        self.bar.suspend(|| output::print_stderr(text));
+        self.suspend(|| output::print_stderr(text));
+    }
+
+    /// Hides the bar while `print` runs.
+    pub fn suspend(&self, print: impl FnOnce()) {
+        self.bar.suspend(print);
     }
 
     /// Counts the bytes that are read.

@@ -1,52 +1,70 @@
-//! Keeps the values of an import: in memory while they are few, and then in a temporary file.
+//! A list that may be larger than memory: it moves to an anonymous temporary file as it grows.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::marker::PhantomData;
 
-use bitacora_types::Value;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tempfile::SpooledTempFile;
 
 use super::error::CliError;
 
-const MEMORY_MAX_BYTES: usize = 16 << 20;
+const MEMORY_MAX_BYTES: usize = 4 << 20;
 
-/// Where a value is in a [`Spool`].
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Spooled {
-    offset: u64,
-    pub stored_len: usize,
-    content_type_len: usize,
+/// Where an element is in a [`Spool`].
+pub(crate) type Offset = u64;
+
+/// Each element is its length and its JSON.
+pub(crate) struct Spool<T> {
+    file: SpooledTempFile,
+    end: Offset,
+    element: PhantomData<T>,
 }
 
-pub(super) struct Spool(SpooledTempFile);
-
-impl Spool {
-    pub(super) fn new() -> Self {
-        Self(SpooledTempFile::new(MEMORY_MAX_BYTES))
+impl<T: Serialize + DeserializeOwned> Spool<T> {
+    pub(crate) fn new() -> Self {
+        Self { file: SpooledTempFile::new(MEMORY_MAX_BYTES), end: 0, element: PhantomData }
     }
 
-    pub(super) fn push(&mut self, value: &Value) -> Result<Spooled, CliError> {
-        let (offset, bytes) =
-            (self.0.seek(SeekFrom::End(0)).map_err(failed)?, value.stored_bytes());
-        self.0.write_all(bytes).map_err(failed)?;
-        Ok(Spooled {
-            offset,
-            stored_len: bytes.len(),
-            content_type_len: value.content_type().len(),
+    pub(crate) fn push(&mut self, element: &T) -> Result<Offset, CliError> {
+        let offset = self.end;
+        self.append(element).map_err(failed)?;
+        Ok(offset)
+    }
+
+    pub(crate) fn get(&mut self, mut offset: Offset) -> Result<T, CliError> {
+        self.read(&mut offset).map_err(failed)
+    }
+
+    /// All elements, in order.
+    pub(crate) fn elements(&mut self) -> impl Iterator<Item = Result<T, CliError>> {
+        let mut offset = 0;
+        std::iter::from_fn(move || {
+            (offset < self.end).then(|| self.read(&mut offset).map_err(failed))
         })
     }
 
-    pub(super) fn get(&mut self, at: Spooled) -> Result<Value, CliError> {
-        let mut bytes = vec![0; at.stored_len];
-        self.0
-            .seek(SeekFrom::Start(at.offset))
-            .and_then(|_| self.0.read_exact(&mut bytes))
-            .map_err(failed)?;
-        Value::from_stored_bytes(&bytes, at.content_type_len)
-            .map_err(io::Error::other)
-            .map_err(failed)
+    fn append(&mut self, element: &T) -> io::Result<()> {
+        let json = serde_json::to_vec(element)?;
+        let framed = [&json.len().to_le_bytes()[..], &json].concat();
+        self.file.seek(SeekFrom::Start(self.end))?;
+        self.file.write_all(&framed)?;
+        self.end += framed.len() as u64;
+        Ok(())
+    }
+
+    /// Moves `offset` to the next element.
+    fn read(&mut self, offset: &mut Offset) -> io::Result<T> {
+        let mut length = [0; size_of::<usize>()];
+        self.file.seek(SeekFrom::Start(*offset))?;
+        self.file.read_exact(&mut length)?;
+        let mut json = vec![0; usize::from_le_bytes(length)];
+        self.file.read_exact(&mut json)?;
+        *offset += (length.len() + json.len()) as u64;
+        Ok(serde_json::from_slice(&json)?)
     }
 }
 
-fn failed(error: io::Error) -> CliError {
+pub(crate) fn failed(error: io::Error) -> CliError {
     CliError::io("cannot use a temporary file; set TMPDIR to a directory with space", error)
 }

@@ -1,7 +1,7 @@
-//! `bitacora watch` prints new changes of keys, `bitacora history` the old changes of one key.
+//! `bitacora watch` prints new changes of keys.
 
-use bitacora_api::{History, Item, KeyChange, WatchEvent};
-use bitacora_client::tools::{ResumableStream, StreamEvent, key_path};
+use bitacora_api::{Item, KeyChange, WatchEvent};
+use bitacora_client::tools::{ResumableStream, StreamEvent};
 use bitacora_client::{Error, Method, Request};
 use bitacora_types::Key;
 
@@ -9,7 +9,7 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::kv::{MOMENT, format_key, format_value};
 use super::options::ClientArgs;
-use super::output::{self, OutputFormat, escape_and_truncate};
+use super::output::{self, OutputFormat};
 
 /// `bitacora watch`.
 #[derive(Debug, clap::Args)]
@@ -28,18 +28,6 @@ pub struct WatchArgs {
     /// Also print the previous value of each key
     #[arg(long)]
     prev: bool,
-    #[command(flatten)]
-    client: ClientArgs,
-}
-
-/// `bitacora history`.
-#[derive(Debug, clap::Args)]
-pub struct HistoryArgs {
-    /// The key
-    key: Key,
-    /// Maximum number of changes to show
-    #[arg(long, default_value = "20")]
-    limit: u64,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -82,45 +70,13 @@ impl WatchArgs {
     }
 }
 
-/// Prints the changes of a key, the newest first.
-pub async fn history(args: HistoryArgs) -> Result<Exit, CliError> {
-    let Some(path) = key_path(args.key.as_bytes()) else {
-        let why = "HTTP has no path for the keys . and .., so their history cannot be read";
-        return Err(CliError::Other(why.to_owned()));
-    };
-    let request = Request::new(Method::GET, path.replacen("/v1/kv/", "/v1/history/", 1))
-        .query("limit", Some(args.limit))
-        .timeout(args.client.timeout);
-    let history = args.client.send_and_print(&request, format_history).await?;
-    if history.is_some_and(|history| history.next_before.is_some()) {
-        output::print_stderr("there are older changes: raise --limit, or use `bitacora log --key`");
-    }
-    Ok(Exit::Ok)
-}
-
-fn format_history(history: &History) -> String {
-    let line = |change: &KeyChange| {
-        let line = format_change(change.index.unwrap_or_default(), change.time_ms, change);
-        format!("{line}  (by {})", escape_and_truncate(change.author.as_deref().unwrap_or("-"), 80))
-    };
-    let mut lines: Vec<_> = history.changes.iter().map(line).collect();
-    if lines.is_empty() {
-        lines.push(match history.complete_from {
-            0 => "this key has never changed".to_owned(),
-            from => format!("no changes since index {from}; older ones are not retained"),
-        });
-        lines.push("for a prefix, run `bitacora log --prefix PREFIX`".to_owned());
-    }
-    lines.join("\n")
-}
-
 fn format_change(index: u64, time_ms: Option<u64>, change: &KeyChange) -> String {
     let before = change.prev.as_ref().map(|prev| format!("; it was {}", format_item_value(prev)));
     format_item(index, time_ms, &change.item, &change.op) + &before.unwrap_or_default()
 }
 
 fn format_item(index: u64, time_ms: Option<u64>, item: &Item, op: &str) -> String {
-    let (key, time) = (format_key(item, 60), output::or_dash(time_ms.map(output::format_utc)));
+    let (key, time) = (format_key(item), output::or_dash(time_ms.map(output::format_utc)));
     let what = if op == "delete" {
         "deleted".to_owned()
     } else {

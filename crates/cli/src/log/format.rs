@@ -1,29 +1,20 @@
 //! Records as text.
 
-use std::time::Duration;
+use bitacora_api::Record;
 
-use bitacora_api::{Item, KeyChange, Record};
-use similar::algorithms::{Capture, Compact, Replace, myers};
-use similar::{DiffOp, group_diff_ops};
-use tokio::time::Instant;
-
-use crate::kv::{DAMAGED, format_key, format_value};
+use crate::diff::{format_change, format_diff};
+use crate::kv::format_key;
 use crate::output::{self, escape_and_truncate, or_dash};
 
-/// A line names this many keys, each with values of this many characters.
+/// A line names this many keys.
 const KEYS_SHOWN: usize = 3;
-const CHARS_SHOWN: usize = 40;
-/// Unchanged lines before and after each difference.
-const CONTEXT_LINES: usize = 3;
-/// After this time a diff is still correct, but may be longer than necessary.
-const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// One line. With `has_diff`, the changes follow on their own lines.
 pub(super) fn format_record(record: &Record, has_diff: bool) -> String {
     let omitted = record.omitted.unwrap_or_default();
     let changes =
         if has_diff { String::new() } else { list(&record.changes, omitted, format_change) };
-    let keys = list(&record.keys, omitted, |item| format_key(item, CHARS_SHOWN));
+    let keys = list(&record.keys, omitted, format_key);
     let parts = [format_outcome(record), format_action(record), keys, changes];
     let what: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
     let (time, author) =
@@ -48,6 +39,8 @@ fn format_action(record: &Record) -> String {
     let names = |names: &Option<Vec<String>>| names.as_deref().unwrap_or_default().join(", ");
     let text = match record.kind.as_str() {
         "write" => String::new(),
+        "lease" if record.changes.is_empty() => "grant or revoke a lease".to_owned(),
+        "lease" => "revoke a lease".to_owned(),
         "undo" => format!("undo of {}", or_dash(record.undoes)),
         "discard" => format!("discard all records up to {}", or_dash(record.until)),
         "retention" => format!(
@@ -77,61 +70,6 @@ fn list<T>(items: &[T], omitted: u64, format: impl Fn(&T) -> String) -> String {
         0 => shown,
         more => format!("{shown}, and {} more", more as u64 + omitted),
     }
-}
-
-fn format_change(KeyChange { item, op, prev, .. }: &KeyChange) -> String {
-    let value = |item| format_value(item, CHARS_SHOWN);
-    let key = format_key(item, CHARS_SHOWN);
-    let was = prev.as_ref().map_or_else(|| "new".to_owned(), |prev| format!("was {}", value(prev)));
-    match op.as_str() {
-        "delete" => format!("{key} deleted ({was})"),
-        _ => format!("{key} = {} ({was})", value(item)),
-    }
-}
-
-/// Like a unified diff. Control characters are escaped, so it is no input for `patch`.
-pub(super) fn format_diff(changes: &[KeyChange]) -> String {
-    changes.iter().flat_map(diff_lines).collect::<Vec<_>>().join("\n")
-}
-
-fn diff_lines(KeyChange { item, op, prev, .. }: &KeyChange) -> Vec<String> {
-    let sides = [prev.as_ref(), Some(item).filter(|_| op != "delete")];
-    let [old_name, new_name] =
-        sides.map(|side| side.map_or_else(|| "(none)".to_owned(), |it| format_key(it, usize::MAX)));
-    let [old, new] = sides.map(|side| side.map(text).unwrap_or_default());
-    let mut lines = vec![format!("--- {old_name}"), format!("+++ {new_name}")];
-    let old_lines: Vec<_> = old.split_inclusive('\n').collect();
-    let new_lines: Vec<_> = new.split_inclusive('\n').collect();
-    let hunks = group_diff_ops(compare(&old_lines, &new_lines), CONTEXT_LINES);
-    for (number, hunk) in hunks.iter().enumerate() {
-        lines.extend((number > 0).then(|| "@@".to_owned()));
-        for change in hunk.iter().flat_map(|op| op.iter_changes(&old_lines, &new_lines)) {
-            let line = change.value().strip_suffix('\n').unwrap_or(change.value());
-            lines.push(format!("{}{}", change.tag(), escape_and_truncate(line, usize::MAX)));
-        }
-    }
-    if sides.iter().all(Option::is_some) && old.ends_with('\n') != new.ends_with('\n') {
-        lines.push(r"\ only one of the values ends with a newline".to_owned());
-    }
-    lines
-}
-
-/// Calls Myers' algorithm directly: `similar::TextDiff` would put all algorithms into the binary.
-fn compare(old: &[&str], new: &[&str]) -> Vec<DiffOp> {
-    let deadline = (Instant::now() + DIFF_TIMEOUT).into_std();
-    let mut ops = Compact::new(Replace::new(Capture::new()), old, new);
-    let Ok(()) =
-        myers::diff_deadline(&mut ops, old, 0..old.len(), new, 0..new.len(), Some(deadline));
-    ops.into_inner().into_inner().into_ops()
-}
-
-/// Two different values that are not text must differ here too.
-fn text(item: &Item) -> String {
-    if item.damaged == Some(true) {
-        return DAMAGED.to_owned();
-    }
-    let binary = || format!("base64:{}", item.value_base64.as_deref().unwrap_or_default());
-    item.value.clone().unwrap_or_else(binary)
 }
 
 #[cfg(test)]
@@ -183,14 +121,5 @@ mod tests {
         ] {
             assert_eq!(text(record, false), expected);
         }
-    }
-
-    #[test]
-    fn a_diff_has_the_lines_that_differ_and_no_control_characters() {
-        let prev = json!({"key": "k", "value": "1\n2\n3\n4\n5\n"});
-        let change =
-            json!({"op": "put", "key": "k", "value": "1\n2\n3\n4\n\u{1b}\n", "prev": prev});
-        let expected = "--- k\n+++ k\n 2\n 3\n 4\n-5\n+\\u{1b}";
-        assert_eq!(text(json!({"kind": "write", "changes": [change]}), true), expected);
     }
 }

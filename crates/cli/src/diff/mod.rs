@@ -1,0 +1,223 @@
+//! The change of a key as text: one line, or a diff. All that a client has written is escaped.
+
+mod json;
+
+use std::time::Duration;
+
+use bitacora_api::{Item, KeyChange};
+use similar::algorithms::{Capture, Compact, Replace, myers};
+use similar::{DiffOp, group_diff_ops};
+use tokio::time::Instant;
+
+use self::json::{FieldChange, changed_fields};
+use crate::kv::{format_key, format_value};
+use crate::output::{escape, escape_and_truncate};
+
+/// A line shows this many fields of a key, and this many characters of each value.
+const FIELDS_SHOWN: usize = 3;
+const CHARS_SHOWN: usize = 40;
+/// Characters before the first difference of two long values.
+const CONTEXT_CHARS: usize = 16;
+/// Unchanged lines before and after each difference.
+const CONTEXT_LINES: usize = 3;
+/// After this time a diff is still correct, but may be longer than necessary.
+const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
+const NONE: &str = "(none)";
+
+/// One line, like `price = 12 (was 10)` or `flag: rollout: 10 → 100`.
+pub(crate) fn format_change(KeyChange { item, op, prev, .. }: &KeyChange) -> String {
+    let key = format_key(item);
+    let Some(prev) = prev else {
+        return format!("{key} = {} (new)", format_value(item, CHARS_SHOWN));
+    };
+    let was = format_value(prev, CHARS_SHOWN);
+    if op == "delete" {
+        return format!("{key} deleted (was {was})");
+    }
+    let (Some(old), Some(new)) = (&prev.value, &item.value) else {
+        return format!("{key} = {} (was {was})", format_value(item, CHARS_SHOWN));
+    };
+    let fields = changed_fields(old, new);
+    if !fields.is_empty() {
+        return format!("{key}: {}", summarize_fields(&fields));
+    }
+    if let (Some(old_bytes), Some(new_bytes)) = (prev.value_bytes, item.value_bytes) {
+        return format!("{key} = ({new_bytes} bytes) (was {old_bytes} bytes; see --diff)");
+    }
+    let [old, new] = excerpts(old, new);
+    format!("{key} = {new} (was {old})")
+}
+
+fn summarize_fields(fields: &[FieldChange<'_>]) -> String {
+    let summarize = |field: &FieldChange<'_>| {
+        let [old, new] = excerpts(field.old.unwrap_or(NONE), field.new.unwrap_or(NONE));
+        format!("{}: {old} → {new}", escape(&field.path))
+    };
+    let shown = fields.iter().take(FIELDS_SHOWN).map(summarize).collect::<Vec<_>>().join("; ");
+    match fields.len().saturating_sub(FIELDS_SHOWN) {
+        0 => shown,
+        more => format!("{shown}; and {more} more"),
+    }
+}
+
+/// Short parts of two texts that include their first difference.
+fn excerpts(old: &str, new: &str) -> [String; 2] {
+    let common = old.chars().zip(new.chars()).take_while(|(old, new)| old == new).count();
+    let fits = [old, new].iter().all(|text| text.chars().nth(CHARS_SHOWN).is_none());
+    let skipped = if fits || old == new { 0 } else { common.saturating_sub(CONTEXT_CHARS) };
+    [old, new].map(|text| {
+        let rest: String = text.chars().skip(skipped).take(CHARS_SHOWN + 1).collect();
+        let ellipsis = if skipped > 0 { "…" } else { "" };
+        format!("{ellipsis}{}", escape_and_truncate(&rest, CHARS_SHOWN))
+    })
+}
+
+/// Like a unified diff, but for people: it is no input for `patch`.
+pub(crate) fn format_diff(changes: &[KeyChange]) -> String {
+    let diff = |KeyChange { item, op, prev, .. }: &KeyChange| {
+        diff_key(prev.as_ref(), (op != "delete").then_some(item))
+    };
+    changes.iter().map(diff).collect::<Vec<_>>().join("\n")
+}
+
+/// The diff of one key. `None` is a key that does not exist.
+pub(crate) fn diff_key(old: Option<&Item>, new: Option<&Item>) -> String {
+    let name = |item: Option<&Item>| item.map_or_else(|| NONE.to_owned(), format_key);
+    let mut lines = vec![format!("--- {}", name(old)), format!("+++ {}", name(new))];
+    match (old, new) {
+        (Some(old), Some(new)) => lines.extend(diff_values(old, new)),
+        (Some(old), None) => lines.extend(whole_value('-', old)),
+        (None, Some(new)) => lines.extend(whole_value('+', new)),
+        (None, None) => {}
+    }
+    lines.join("\n")
+}
+
+fn whole_value(mark: char, item: &Item) -> Vec<String> {
+    match &item.value {
+        Some(text) => {
+            text.split_terminator('\n').map(|it| format!("{mark}{}", escape(it))).collect()
+        }
+        None => vec![format!("{mark}{}", format_value(item, usize::MAX))],
+    }
+}
+
+fn diff_values(old: &Item, new: &Item) -> Vec<String> {
+    let mut lines = match (&old.value, &new.value) {
+        (Some(old), Some(new)) => diff_texts(old, new),
+        (None, None) if old.value_base64.is_some() && old.value_base64 == new.value_base64 => {
+            Vec::new()
+        }
+        _ => [whole_value('-', old), whole_value('+', new)].concat(),
+    };
+    if old.content_type != new.content_type {
+        let [old, new] =
+            [old, new].map(|item| escape(item.content_type.as_deref().unwrap_or(NONE)));
+        lines.push(format!(r"\ content type: {old} → {new}"));
+    }
+    lines
+}
+
+fn diff_texts(old: &str, new: &str) -> Vec<String> {
+    let fields = changed_fields(old, new);
+    if fields.is_empty() {
+        return diff_lines(old, new);
+    }
+    let line = |FieldChange { path, old, new }| {
+        escape(&format!(" {path}: {} → {}", old.unwrap_or(NONE), new.unwrap_or(NONE)))
+    };
+    fields.into_iter().map(line).collect()
+}
+
+fn diff_lines(old: &str, new: &str) -> Vec<String> {
+    let old_lines: Vec<_> = old.split_inclusive('\n').collect();
+    let new_lines: Vec<_> = new.split_inclusive('\n').collect();
+    let mut lines = Vec::new();
+    let mut shown_end = 0;
+    for op in group_diff_ops(compare(&old_lines, &new_lines), CONTEXT_LINES).iter().flatten() {
+        lines.extend(fold(op.old_range().start.saturating_sub(shown_end)));
+        shown_end = shown_end.max(op.old_range().end);
+        for change in op.iter_changes(&old_lines, &new_lines) {
+            let line = change.value().strip_suffix('\n').unwrap_or(change.value());
+            lines.push(format!("{}{}", change.tag(), escape(line)));
+        }
+    }
+    lines.extend(fold(old_lines.len().saturating_sub(shown_end)));
+    if old.ends_with('\n') != new.ends_with('\n') {
+        lines.push(r"\ only one of the values ends with a newline".to_owned());
+    }
+    lines
+}
+
+fn fold(unchanged: usize) -> Option<String> {
+    match unchanged {
+        0 => None,
+        1 => Some("@@ 1 unchanged line".to_owned()),
+        _ => Some(format!("@@ {unchanged} unchanged lines")),
+    }
+}
+
+/// Calls Myers' algorithm directly: `similar::TextDiff` would put all algorithms into the binary.
+fn compare(old: &[&str], new: &[&str]) -> Vec<DiffOp> {
+    let deadline = (Instant::now() + DIFF_TIMEOUT).into_std();
+    let mut ops = Compact::new(Replace::new(Capture::new()), old, new);
+    let Ok(()) =
+        myers::diff_deadline(&mut ops, old, 0..old.len(), new, 0..new.len(), Some(deadline));
+    ops.into_inner().into_inner().into_ops()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn change(old: &str, new: &str) -> KeyChange {
+        let prev = json!({"key": "k", "value": old});
+        serde_json::from_value(json!({"op": "put", "key": "k", "value": new, "prev": prev}))
+            .unwrap()
+    }
+
+    #[test]
+    fn json_is_compared_by_field() {
+        for (old, new, expected) in [
+            (r#"{"a":1,"rollout":10}"#, r#"{"rollout":100, "a":1}"#, "k: rollout: 10 → 100"),
+            (r#"{"a":{"b.c":"4MB"}}"#, r#"{"a":{"b.c":"4GB"}}"#, r#"k: a["b.c"]: "4MB" → "4GB""#),
+            ("[1,2,3]", "[1,9,2,3]", "k: [1]: (none) → 9"),
+            (
+                "[9007199254740993.0]",
+                "[9007199254740992.0]",
+                "k: [0]: 9007199254740993.0 → 9007199254740992.0",
+            ),
+            (r#"{"a":1}"#, r#"{"a": 1}"#, r#"k = {"a": 1} (was {"a":1})"#),
+            ("10", "100", "k = 100 (was 10)"),
+        ] {
+            assert_eq!(format_change(&change(old, new)), expected);
+        }
+        assert_eq!(format_diff(&[change(r#"{"a":1}"#, "{}")]), "--- k\n+++ k\n a: 1 → (none)");
+    }
+
+    #[test]
+    fn a_line_shows_the_first_difference_of_long_values() {
+        let [old, new] = ["4MB", "4GB"].map(|size| format!("{} work_mem={size}", "x".repeat(99)));
+        let expected = "k = …xxxxx work_mem=4GB (was …xxxxx work_mem=4MB)";
+        assert_eq!(format_change(&change(&old, &new)), expected);
+    }
+
+    #[test]
+    fn a_diff_folds_unchanged_lines_and_has_no_control_characters() {
+        let diff = format_diff(&[change("1\n2\n3\n4\n5\n6\n", "1\n2\n3\n4\n5\n\u{1b}\n")]);
+        assert_eq!(diff, "--- k\n+++ k\n@@ 2 unchanged lines\n 3\n 4\n 5\n-6\n+\\u{1b}");
+    }
+
+    #[test]
+    fn a_binary_value_shows_its_size() {
+        let item = |base64: &str| Item {
+            key: "k".into(),
+            value_base64: Some(base64.into()),
+            ..Item::default()
+        };
+        let diff = diff_key(Some(&item("/wA=")), Some(&item("/wE=")));
+        assert_eq!(diff, "--- k\n+++ k\n-(2 bytes, not text)\n+(2 bytes, not text)");
+    }
+}

@@ -1,0 +1,228 @@
+//! Writes the changes of a plan, in one transaction or in batches.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bitacora_api::{OperationResult, Receipt};
+use bitacora_client::{Client, Error, lease};
+use serde_json::{Value as Json, json};
+
+use super::{Change, Plan, Summary};
+use crate::error::CliError;
+use crate::export::{Expiry, display_key};
+use crate::progress::Progress;
+
+/// Limits of one batch. It may have one larger value.
+const BATCH_KEYS_MAX: usize = 1000;
+const BATCH_MAX_BYTES: usize = 1 << 20;
+const CONTENT_TOO_LARGE: u16 = 413;
+/// The status of a write for which the state or the disks are too full.
+const INSUFFICIENT_STORAGE: u16 = 507;
+/// The TTLs that the HTTP API grants. etcd's API grants others.
+const TTL_MIN_MS: u64 = 1000;
+const TTL_MAX_MS: u64 = 365 * 24 * 3600 * 1000;
+
+pub(crate) struct Writer<'a> {
+    client: &'a Client,
+    timeout: Duration,
+    is_same_cluster: bool,
+    /// The lease in this cluster for each one of the export.
+    leases: BTreeMap<String, String>,
+    progress: Progress,
+    /// What has happened so far.
+    pub summary: Summary,
+}
+
+impl<'a> Writer<'a> {
+    pub(crate) fn new(client: &'a Client, timeout: Duration, plan: &Plan) -> Self {
+        Self {
+            client,
+            timeout,
+            is_same_cluster: plan.is_same_cluster,
+            leases: BTreeMap::new(),
+            progress: Progress::keys("writing", Some(plan.len() as u64)),
+            summary: Summary { written: 0, deleted: 0, ..plan.summary },
+        }
+    }
+
+    /// Sends one transaction. `None` if the cluster has no room for it: then batches may succeed.
+    ///
+    /// # Errors
+    /// [`CliError::Conflict`] if a key has changed since the comparison.
+    pub(crate) async fn write_atomically(
+        &mut self,
+        plan: &mut Plan,
+    ) -> Result<Option<Receipt>, CliError> {
+        let changes: Vec<_> = changes(plan).collect::<Result<_, _>>()?;
+        match self.send(&changes).await {
+            Ok(receipt) if receipt.effect.succeeded == Some(true) => {
+                self.count_applied(&changes);
+                Ok(Some(receipt))
+            }
+            Ok(_) => Err(CliError::Conflict(
+                "another client has changed one of these keys since the diff. Nothing was changed. \
+                 Repeat the command, or leave that key out"
+                    .to_owned(),
+            )),
+            Err(Error::Refused { problem, .. })
+                if [CONTENT_TOO_LARGE, INSUFFICIENT_STORAGE].contains(&problem.status) =>
+            {
+                self.progress.print_stderr(&format!(
+                    "bitacora: one transaction was refused ({}), but batches may fit",
+                    problem.code
+                ));
+                Ok(None)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Names each key that is refused or has changed since the comparison, and continues.
+    pub(crate) async fn write_in_batches(&mut self, plan: &mut Plan) -> Result<(), CliError> {
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
+        for change in changes(plan) {
+            let change = change?;
+            if batch.len() == BATCH_KEYS_MAX || batch_bytes + change.bytes > BATCH_MAX_BYTES {
+                self.write_batch(&batch).await?;
+                batch.clear();
+                batch_bytes = 0;
+            }
+            batch_bytes += change.bytes;
+            batch.push(change);
+        }
+        Ok(self.write_batch(&batch).await?)
+    }
+
+    /// Splits a batch that fails, to find the keys that cause it, or to free space with its first
+    /// part.
+    async fn write_batch(&mut self, batch: &[Change]) -> Result<(), Error> {
+        let mut pending = vec![batch];
+        while let Some(part @ [_, ..]) = pending.pop() {
+            match (self.send(part).await, part) {
+                (Ok(receipt), _) if receipt.effect.succeeded == Some(true) => {
+                    self.count_applied(part);
+                }
+                (Ok(_), [change]) => {
+                    self.summary.conflicts += 1;
+                    self.report(change, "another client has changed it meanwhile");
+                }
+                (Err(Error::Refused { problem, .. }), [_]) if problem.code == "lease_not_found" => {
+                    self.summary.expired += 1;
+                }
+                (Err(Error::Refused { problem, .. }), [change])
+                    if is_about_keys(problem.status) =>
+                {
+                    self.summary.failed += 1;
+                    self.report(change, &problem.detail);
+                }
+                (Err(error), _) if part.len() == 1 || !may_succeed_in_parts(&error) => {
+                    return Err(error);
+                }
+                _ => {
+                    let (first, second) = part.split_at(part.len() / 2);
+                    pending.extend([second, first]);
+                    continue;
+                }
+            }
+            self.progress.advance(part.len());
+        }
+        Ok(())
+    }
+
+    fn report(&self, change: &Change, why: &str) {
+        let verb = if change.put.is_some() { "write" } else { "delete" };
+        let key = display_key(&change.key_base64);
+        self.progress.print_stderr(&format!("bitacora: cannot {verb} {key}: {why}"));
+    }
+
+    fn count_applied(&mut self, changes: &[Change]) {
+        let written = changes.iter().filter(|change| change.put.is_some()).count();
+        self.summary.written += written;
+        self.summary.deleted += changes.len() - written;
+    }
+
+    async fn send(&mut self, changes: &[Change]) -> Result<Receipt, Error> {
+        self.find_leases(changes).await?;
+        let condition = |change: &Change| json!({"key_base64": change.key_base64, "modify_index": change.modify_index});
+        let conditions: Vec<_> = changes.iter().map(condition).collect();
+        let operations: Vec<_> = changes.iter().map(|change| self.operation(change)).collect();
+        self.client.txn(&json!({"if": conditions, "then": operations})).await
+    }
+
+    fn operation(&self, Change { key_base64, put, .. }: &Change) -> Json {
+        let Some(put) = put else { return json!({"op": "delete", "key_base64": key_base64}) };
+        let mut fields = BTreeMap::from([
+            ("key_base64", key_base64.clone()),
+            ("value_base64", put.value_base64.clone()),
+            ("content_type", put.content_type.clone()),
+        ]);
+        match &put.expiry {
+            Expiry::Never => None,
+            Expiry::Ttl { ttl_ms } => fields.insert("ttl", format_ttl(*ttl_ms)),
+            Expiry::Lease { id, .. } => {
+                fields.insert("lease", self.leases.get(id).cloned().unwrap_or_default())
+            }
+        };
+        json!(fields)
+    }
+
+    /// Makes sure that each lease of these changes has one in this cluster.
+    async fn find_leases(&mut self, changes: &[Change]) -> Result<(), Error> {
+        let mut unknown = BTreeMap::new();
+        for put in changes.iter().filter_map(|change| change.put.as_ref()) {
+            if let Expiry::Lease { id, ttl_ms } = &put.expiry
+                && !self.leases.contains_key(id)
+            {
+                unknown.insert(id.clone(), *ttl_ms);
+            }
+        }
+        let mut missing = BTreeMap::new();
+        for (id, ttl_ms) in unknown {
+            if self.is_same_cluster && self.renew(&id, ttl_ms).await? {
+                self.leases.insert(id.clone(), id);
+            } else {
+                missing.insert(id, json!({"op": "grant", "ttl": format_ttl(ttl_ms)}));
+            }
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let grants: Vec<_> = missing.values().collect();
+        let receipt = self.client.txn(&json!({"then": grants})).await?;
+        let granted =
+            receipt.effect.results.into_iter().flatten().filter_map(|result| match result {
+                OperationResult::Grant { lease } => Some(lease),
+                _ => None,
+            });
+        self.leases.extend(missing.into_keys().zip(granted));
+        Ok(())
+    }
+
+    /// False if the lease has ended, its id now has a shorter TTL, or this client may not use it.
+    async fn renew(&self, id: &str, ttl_ms: u64) -> Result<bool, Error> {
+        match self.client.send(&lease::keep_alive(id).timeout(self.timeout)).await {
+            Ok(response) => Ok(response.json::<lease::Lease>()?.ttl_ms >= ttl_ms),
+            Err(Error::Refused { problem, .. }) if is_about_keys(problem.status) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+fn changes(plan: &mut Plan) -> impl Iterator<Item = Result<Change, CliError>> {
+    plan.deletes.elements().chain(plan.shrinking.elements()).chain(plan.growing.elements())
+}
+
+fn format_ttl(ttl_ms: u64) -> String {
+    format!("{}ms", ttl_ms.clamp(TTL_MIN_MS, TTL_MAX_MS))
+}
+
+/// Whether a request with other keys or leases could succeed.
+const fn is_about_keys(status: u16) -> bool {
+    matches!(status, 400 | 403 | 404 | 409 | CONTENT_TOO_LARGE)
+}
+
+fn may_succeed_in_parts(error: &Error) -> bool {
+    let Error::Refused { problem, .. } = error else { return false };
+    is_about_keys(problem.status) || problem.status == INSUFFICIENT_STORAGE
+}

@@ -1,0 +1,91 @@
+//! Makes the keys of a cluster equal to those of an export, for `import` and `rollback`.
+//!
+//! # Invariants
+//! - Only keys that differ are written, so a command that has failed can be repeated.
+//! - Each write is conditional on the version that was compared.
+//! - A key that has or had a client's lease is not touched, unless the user asks for it. It may be
+//!   a lock or the name of a leader.
+//! - A key never loses its expiry. Its TTL starts again.
+
+mod apply;
+mod plan;
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+pub(crate) use self::apply::Writer;
+pub(crate) use self::plan::{ExtraKeys, LeasedKeys, Plan, Policy, Preview};
+use crate::exit::Exit;
+use crate::export::Expiry;
+use crate::output::{self, OutputFormat};
+
+/// A conditional write of one key.
+#[derive(Serialize, Deserialize)]
+struct Change {
+    key_base64: String,
+    /// The version that was compared; 0 if the key did not exist.
+    modify_index: u64,
+    /// `None` deletes the key.
+    put: Option<Put>,
+    /// At least its length in a request, and in the undo of that request.
+    bytes: usize,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Put {
+    value_base64: String,
+    content_type: String,
+    expiry: Expiry,
+}
+
+/// The numbers of keys.
+#[derive(Debug, Default, Clone, Copy, Serialize)]
+pub(crate) struct Summary {
+    pub written: usize,
+    pub deleted: usize,
+    pub unchanged: usize,
+    /// They have or had a client's lease.
+    pub skipped: usize,
+    /// They were created since, and are not deleted.
+    pub kept: usize,
+    /// Another client has changed them after the comparison.
+    pub conflicts: usize,
+    /// Their lease has expired during the import.
+    pub expired: usize,
+    pub failed: usize,
+}
+
+impl Summary {
+    /// Like `2 written, 0 deleted, 7 unchanged`.
+    pub(crate) fn describe(&self) -> String {
+        let rare = [
+            (self.skipped, "skipped for a lease"),
+            (self.kept, "kept without --prune"),
+            (self.conflicts, "changed meanwhile"),
+            (self.expired, "expired"),
+            (self.failed, "failed"),
+        ];
+        let usual =
+            [(self.written, "written"), (self.deleted, "deleted"), (self.unchanged, "unchanged")];
+        let counts = usual.into_iter().chain(rare.into_iter().filter(|(count, _)| *count > 0));
+        counts.map(|(count, what)| format!("{count} {what}")).collect::<Vec<_>>().join(", ")
+    }
+
+    /// Prints the result of a command. As text, it begins with `label`.
+    pub(crate) fn print(&self, format: OutputFormat, label: &str) {
+        output::print_line(&match format {
+            OutputFormat::Json => json!(self).to_string(),
+            OutputFormat::Table => format!("{label}{}", self.describe()),
+        });
+    }
+
+    pub(crate) const fn exit(&self) -> Exit {
+        if self.failed > 0 {
+            Exit::Error
+        } else if self.conflicts > 0 {
+            Exit::ConditionFailed
+        } else {
+            Exit::Ok
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! Compares the wanted keys with the current ones, and shows what would change. Both are read in
+//! order, so memory does not depend on their number.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bitacora_api::Item;
+
+use super::{Change, Put, Summary};
+use crate::diff::diff_key;
+use crate::error::CliError;
+use crate::export::{Entry, Expiry, KeyLine, KeyReader};
+use crate::kv::format_key;
+use crate::output::{self, OutputFormat};
+use crate::progress::Progress;
+use crate::spool::Spool;
+
+/// The limits of a transaction on a node with the default options, with a condition for each key.
+const ATOMIC_KEYS_MAX: usize = 2048;
+const ATOMIC_MAX_BYTES: usize = 3 << 20;
+/// The JSON of a condition and an operation, without keys and values.
+const CHANGE_OVERHEAD_BYTES: usize = 192;
+/// The first diffs, skipped keys and kept keys that are shown, each.
+const SHOWN_MAX: usize = 100;
+
+/// What to do with a current key that the export lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ExtraKeys {
+    Ignore,
+    List,
+    Delete,
+}
+
+/// What to do with a key that has or had a client's lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LeasedKeys {
+    Skip,
+    Include,
+}
+
+/// Which diffs to show.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Preview {
+    None,
+    First,
+    All,
+}
+
+pub(crate) struct Policy {
+    pub extra_keys: ExtraKeys,
+    pub leased_keys: LeasedKeys,
+    pub preview: Preview,
+    /// With JSON, stdout is for the summary, and the diffs go to stderr.
+    pub output: OutputFormat,
+}
+
+/// The changes that would make the keys equal.
+pub(crate) struct Plan {
+    /// These come first, because the state may be full.
+    pub(super) deletes: Spool<Change>,
+    pub(super) shrinking: Spool<Change>,
+    pub(super) growing: Spool<Change>,
+    /// Whether the ids of leases in the export mean the same in this cluster.
+    pub(super) is_same_cluster: bool,
+    /// As if all changes were applied.
+    pub summary: Summary,
+    bytes: usize,
+}
+
+impl Plan {
+    /// `wanted` are keys of the cluster `cluster_id`, in ascending order.
+    pub(crate) async fn compare(
+        cluster_id: &str,
+        mut wanted: impl Iterator<Item = Result<KeyLine, CliError>>,
+        mut current: KeyReader<'_>,
+        policy: Policy,
+    ) -> Result<Self, CliError> {
+        let progress = Progress::keys("comparing", None);
+        let mut next_wanted = decode(wanted.next().transpose()?)?;
+        let mut next_current = decode(current.next().await?)?;
+        let plan = Self {
+            deletes: Spool::new(),
+            shrinking: Spool::new(),
+            growing: Spool::new(),
+            is_same_cluster: current.cluster_id() == cluster_id,
+            summary: Summary::default(),
+            bytes: 0,
+        };
+        let mut planner = Planner { plan, policy, progress };
+        while let Some(key) = next_wanted.iter().chain(&next_current).map(|it| it.key.clone()).min()
+        {
+            let new = next_wanted.take_if(|entry| entry.key == key);
+            let old = next_current.take_if(|entry| entry.key == key);
+            planner.add(old.as_ref(), new.as_ref())?;
+            if new.is_some() {
+                next_wanted = decode(wanted.next().transpose()?)?;
+            }
+            if old.is_some() {
+                next_current = decode(current.next().await?)?;
+            }
+        }
+        Ok(planner.finish())
+    }
+
+    /// The number of keys that change.
+    pub(crate) const fn len(&self) -> usize {
+        self.summary.written + self.summary.deleted
+    }
+
+    /// Whether it fits into one transaction that can be undone.
+    pub(crate) const fn is_atomic(&self) -> bool {
+        self.len() <= ATOMIC_KEYS_MAX && self.bytes <= ATOMIC_MAX_BYTES
+    }
+}
+
+fn decode(line: Option<KeyLine>) -> Result<Option<Entry>, CliError> {
+    line.map(KeyLine::decode).transpose().map_err(CliError::Other)
+}
+
+struct Planner {
+    plan: Plan,
+    policy: Policy,
+    progress: Progress,
+}
+
+impl Planner {
+    /// `old` is the key now, and `new` what it should be.
+    fn add(&mut self, old: Option<&Entry>, new: Option<&Entry>) -> Result<(), CliError> {
+        self.progress.advance(1);
+        let Some(entry) = new.or(old) else { return Ok(()) };
+        if new.is_none() && self.policy.extra_keys == ExtraKeys::Ignore {
+            return Ok(());
+        }
+        let has_lease = |entry: &Entry| matches!(entry.expiry, Expiry::Lease { .. });
+        let is_leased = old.into_iter().chain(new).any(has_lease);
+        let is_comparable = !is_leased || self.plan.is_same_cluster;
+        if is_comparable && old.zip(new).is_some_and(|(old, new)| old.has_content_of(new)) {
+            self.plan.summary.unchanged += 1;
+        } else if is_leased && self.policy.leased_keys == LeasedKeys::Skip {
+            self.plan.summary.skipped += 1;
+            self.name(
+                self.plan.summary.skipped,
+                "skipped, because it has or had a client's lease",
+                &entry.item,
+            );
+        } else if new.is_none() && self.policy.extra_keys == ExtraKeys::List {
+            self.plan.summary.kept += 1;
+            self.name(
+                self.plan.summary.kept,
+                "created since; --prune would delete it",
+                &entry.item,
+            );
+        } else {
+            self.push(entry, old, new)?;
+            self.show_diff(old, new);
+        }
+        Ok(())
+    }
+
+    fn push(
+        &mut self,
+        entry: &Entry,
+        old: Option<&Entry>,
+        new: Option<&Entry>,
+    ) -> Result<(), CliError> {
+        let stored_len =
+            |entry: Option<&Entry>| entry.map_or(0, |it| it.value.stored_bytes().len());
+        let put = new.map(|new| Put {
+            value_base64: BASE64.encode(new.value.as_bytes()),
+            content_type: new.value.content_type().to_owned(),
+            expiry: new.expiry.clone(),
+        });
+        let key_base64 = BASE64.encode(entry.key.as_bytes());
+        let put_len =
+            put.as_ref().map_or(0, |put| put.value_base64.len() + 2 * put.content_type.len());
+        let bytes = CHANGE_OVERHEAD_BYTES + 2 * key_base64.len() + put_len.max(stored_len(old));
+        let modify_index = old.and_then(|old| old.item.modify_index).unwrap_or(0);
+        let change = Change { key_base64, modify_index, put, bytes };
+        let plan = &mut self.plan;
+        plan.bytes += bytes;
+        let Some(wanted) = new else {
+            plan.summary.deleted += 1;
+            return plan.deletes.push(&change).map(drop);
+        };
+        plan.summary.written += 1;
+        let fits =
+            old.is_some() && wanted.expiry == Expiry::Never && stored_len(new) <= stored_len(old);
+        let queue = if fits { &mut plan.shrinking } else { &mut plan.growing };
+        queue.push(&change).map(drop)
+    }
+
+    fn is_shown(&self, number: usize) -> bool {
+        number <= SHOWN_MAX || self.policy.preview == Preview::All
+    }
+
+    fn name(&self, number: usize, why: &str, item: &Item) {
+        if self.is_shown(number) {
+            self.print(&format!("{}: {why}", format_key(item)));
+        }
+    }
+
+    fn show_diff(&self, old: Option<&Entry>, new: Option<&Entry>) {
+        if self.policy.preview == Preview::None || !self.is_shown(self.plan.len()) {
+            return;
+        }
+        self.print(&diff_key(old.map(|it| &it.item), new.map(|it| &it.item)));
+        let old_expiry = old.map_or(&Expiry::Never, |old| &old.expiry);
+        if let Some(new) = new.filter(|new| new.expiry != *old_expiry) {
+            self.print(&format!(r"\ expiry: {old_expiry} → {}", new.expiry));
+        }
+    }
+
+    fn print(&self, text: &str) {
+        self.progress.suspend(|| {
+            if self.policy.output == OutputFormat::Json || self.policy.preview == Preview::None {
+                output::print_stderr_verbatim(text);
+            } else {
+                output::print_line(text);
+            }
+        });
+    }
+
+    fn finish(self) -> Plan {
+        let diffs = if self.policy.preview == Preview::None { 0 } else { self.plan.len() };
+        let counts = [diffs, self.plan.summary.skipped, self.plan.summary.kept];
+        let hidden: usize = counts.iter().map(|count| count.saturating_sub(SHOWN_MAX)).sum();
+        if hidden > 0 && self.policy.preview != Preview::All {
+            self.print(&format!("… and {hidden} more keys; --dry-run shows all"));
+        }
+        self.plan
+    }
+}

@@ -1,0 +1,351 @@
+//! `bitacora rollback`: an export of some keys at an earlier index, and its import.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::{self, BufWriter, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use bitacora_api::Receipt;
+use bitacora_client::{Client, Method, Request};
+use bitacora_types::Key;
+use globset::{Candidate, Glob, GlobSet};
+
+use super::error::CliError;
+use super::exit::Exit;
+use super::export::{END_LINE, Header, KeyLine, KeyReader, to_line};
+use super::kv::{MOMENT, parse_prefix};
+use super::options::ClientArgs;
+use super::output::{self, shell_quote};
+use super::progress::Progress;
+use super::reconcile::{ExtraKeys, LeasedKeys, Plan, Policy, Preview, Summary, Writer};
+use super::spool::{self, Spool};
+
+/// `bitacora rollback`.
+#[derive(Debug, clap::Args)]
+pub struct RollbackArgs {
+    #[command(flatten)]
+    range: RangeArgs,
+    /// The state to return to: after a log index, this long ago (10m), on a date in UTC, or at a
+    /// time (2026-12-31T23:59:00Z)
+    #[arg(long, value_name = MOMENT)]
+    to: String,
+    /// Only keys that match one of these patterns. * also matches slashes, and a pattern that ends
+    /// with a slash matches all keys below it
+    #[arg(long, value_name = "GLOB", value_parser = parse_glob)]
+    include: Vec<Glob>,
+    /// No keys that match one of these patterns
+    #[arg(long, value_name = "GLOB", value_parser = parse_glob)]
+    exclude: Vec<Glob>,
+    /// Also delete the keys that were created since
+    #[arg(long)]
+    prune: bool,
+    /// Do not ask. Required without a terminal
+    #[arg(long, short)]
+    yes: bool,
+    /// Show all that would change, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+struct RangeArgs {
+    /// The keys
+    #[arg(value_name = "KEY")]
+    keys: Vec<Key>,
+    /// All keys with this prefix
+    #[arg(long, value_parser = parse_prefix)]
+    prefix: Option<String>,
+    /// All keys of the cluster
+    #[arg(long)]
+    all: bool,
+}
+
+/// The selected keys as they were at one index.
+struct OldKeys {
+    header: Header,
+    lines: Spool<KeyLine>,
+}
+
+/// Puts keys back as they were.
+pub async fn rollback(args: RollbackArgs) -> Result<Exit, CliError> {
+    args.check()?;
+    let client = args.client.client()?;
+    let filter = Rc::new(Filter::new(&args)?);
+    let mut old = args.read_old_keys(&client, &filter).await?;
+    let repeat = args.command(old.header.index);
+    output::print_stderr(&format!("to repeat this: {repeat}"));
+    let current = args.reader(&client, &filter, None);
+    let policy = args.policy();
+    let mut plan =
+        Plan::compare(&old.header.cluster_id, old.lines.elements(), current, policy).await?;
+    for glob in filter.unused_excludes(&args.exclude) {
+        output::print_stderr(&format!(
+            "bitacora: --exclude {} matches no key",
+            shell_quote(glob.glob())
+        ));
+    }
+    let summary = plan.summary;
+    if plan.len() + summary.unchanged + summary.skipped + summary.kept == 0 {
+        output::print_stderr(&format!("no key matches, now or at index {}", old.header.index));
+        return Ok(Exit::NotFound);
+    }
+    if !plan.is_atomic() {
+        output::print_stderr(
+            "this exceeds one transaction, so it is written in batches: others see it in parts, \
+             and one `bitacora undo` cannot revert it",
+        );
+    }
+    if args.dry_run || plan.len() == 0 {
+        let label = if args.dry_run { "dry run: " } else { "nothing to change: " };
+        summary.print(args.client.output, label);
+        return Ok(args.exit(&summary));
+    }
+    let Summary { written, deleted, .. } = summary;
+    let index = old.header.index;
+    args.confirm(&format!("Return to index {index}: write {written} and delete {deleted} keys?"))?;
+    args.apply(&client, &mut plan, &mut old).await
+}
+
+impl RollbackArgs {
+    fn check(&self) -> Result<(), CliError> {
+        if self.client.curl {
+            let reason = "a rollback takes many requests, so there is no curl command for it";
+            return Err(CliError::Usage(reason.to_owned()));
+        }
+        if !self.yes && !self.dry_run && !io::stdin().is_terminal() {
+            let reason = "there is no terminal to ask on: look at --dry-run, then pass --yes";
+            return Err(CliError::Usage(reason.to_owned()));
+        }
+        Ok(())
+    }
+
+    fn confirm(&self, question: &str) -> Result<(), CliError> {
+        if self.yes {
+            return Ok(());
+        }
+        output::print_stderr(&format!("{question} [y/N]"));
+        let mut answer = String::new();
+        io::stdin()
+            .read_line(&mut answer)
+            .map_err(|error| CliError::io("cannot read stdin", error))?;
+        match answer.trim().to_lowercase().as_str() {
+            "y" | "yes" => Ok(()),
+            _ => Err(CliError::Other("cancelled: nothing was changed".to_owned())),
+        }
+    }
+
+    /// It is no success to skip a key that the user has named.
+    fn exit(&self, summary: &Summary) -> Exit {
+        match summary.exit() {
+            Exit::Ok if summary.skipped > 0 && !self.range.keys.is_empty() => Exit::ConditionFailed,
+            exit => exit,
+        }
+    }
+
+    const fn policy(&self) -> Policy {
+        Policy {
+            extra_keys: if self.prune { ExtraKeys::Delete } else { ExtraKeys::List },
+            leased_keys: LeasedKeys::Skip,
+            preview: if self.dry_run { Preview::All } else { Preview::First },
+            output: self.client.output,
+        }
+    }
+
+    fn reader<'a>(
+        &self,
+        client: &'a Client,
+        filter: &Rc<Filter>,
+        at: Option<String>,
+    ) -> KeyReader<'a> {
+        let requests = self.range.requests().into_iter().map(|it| it.timeout(self.client.timeout));
+        let filter = filter.clone();
+        KeyReader::new(client, requests.collect(), at).with_filter(move |key| filter.selects(key))
+    }
+
+    async fn read_old_keys(
+        &self,
+        client: &Client,
+        filter: &Rc<Filter>,
+    ) -> Result<OldKeys, CliError> {
+        let mut reader = self.reader(client, filter, Some(self.to.clone()));
+        let mut progress = Progress::keys("reading", None);
+        let mut lines = Spool::new();
+        while let Some(line) = reader.next().await? {
+            lines.push(&line)?;
+            progress.advance(1);
+        }
+        let is_partial =
+            !self.range.keys.is_empty() || !self.include.is_empty() || !self.exclude.is_empty();
+        let header = Header { is_partial, ..reader.header(self.range.common_prefix()) };
+        Ok(OldKeys { header, lines })
+    }
+
+    async fn apply(
+        &self,
+        client: &Client,
+        plan: &mut Plan,
+        old: &mut OldKeys,
+    ) -> Result<Exit, CliError> {
+        // The writes of a large rollback can push the old values out of the history.
+        let copy = old.save().map_err(spool::failed)?;
+        let urls = self.client.url_option();
+        let mut writer = Writer::new(client, self.client.timeout, plan);
+        let atomic = if plan.is_atomic() { writer.write_atomically(plan).await } else { Ok(None) };
+        if matches!(atomic, Ok(None)) {
+            if plan.is_atomic() {
+                self.confirm("Write it in batches?").inspect_err(|_| remove_copy(&copy))?;
+            }
+            self.apply_in_batches(&mut writer, plan, &copy).await?;
+        } else {
+            remove_copy(&copy);
+        }
+        let receipt = atomic?;
+        let summary = writer.summary;
+        drop(writer);
+        summary.print(self.client.output, &format!("rollback to index {}: ", old.header.index));
+        if let Some(Receipt { index, .. }) = receipt {
+            output::print_stderr(&format!("to undo: bitacora undo {index}{urls}"));
+        }
+        Ok(self.exit(&summary))
+    }
+
+    async fn apply_in_batches(
+        &self,
+        writer: &mut Writer<'_>,
+        plan: &mut Plan,
+        copy: &Path,
+    ) -> Result<(), CliError> {
+        let import = format!(
+            "bitacora import {}{}",
+            shell_quote(&copy.to_string_lossy()),
+            self.client.url_option()
+        );
+        output::print_stderr(&format!(
+            "the old values are in a private file until all are written. If this stops and the \
+             history no longer has them, run: {import}"
+        ));
+        let written = writer.write_in_batches(plan).await;
+        if written.is_ok() && writer.summary.exit() == Exit::Ok {
+            remove_copy(copy);
+        } else {
+            output::print_stderr(&format!(
+                "bitacora: the rollback is incomplete ({}). Repeat it: it skips the keys that are \
+                 equal. Then delete {}",
+                writer.summary.describe(),
+                copy.display()
+            ));
+        }
+        written
+    }
+
+    /// This command, with an index instead of a time.
+    fn command(&self, index: u64) -> String {
+        let option = |name: &str, value: &str| format!("--{name}={}", shell_quote(value));
+        let mut words = vec![format!("bitacora rollback --to {index}{}", self.client.url_option())];
+        words.extend(self.range.prefix.iter().map(|prefix| option("prefix", prefix)));
+        words.extend(self.range.all.then(|| "--all".to_owned()));
+        words.extend(self.include.iter().map(|glob| option("include", glob.glob())));
+        words.extend(self.exclude.iter().map(|glob| option("exclude", glob.glob())));
+        words.extend(self.prune.then(|| "--prune".to_owned()));
+        if self.range.keys.iter().any(|key| key.as_bytes().starts_with(b"-")) {
+            words.push("--".to_owned());
+        }
+        words.extend(self.range.keys.iter().map(|key| shell_quote(&key.to_string_lossy())));
+        words.join(" ")
+    }
+}
+
+impl RangeArgs {
+    /// The lists that have these keys, in order.
+    fn requests(&self) -> Vec<Request> {
+        let list = Request::new(Method::GET, "/v1/kv");
+        if self.keys.is_empty() {
+            return vec![list.query("prefix", self.prefix.as_ref())];
+        }
+        let keys: BTreeSet<_> = self.keys.iter().collect();
+        keys.into_iter().map(|key| list.clone().query("key", Some(key.to_string_lossy()))).collect()
+    }
+
+    fn common_prefix(&self) -> String {
+        let keys = self.keys.iter().map(|key| key.to_string_lossy().into_owned());
+        let common = |one: String, other: String| {
+            one.chars()
+                .zip(other.chars())
+                .take_while(|(one, other)| one == other)
+                .map(|(one, _)| one)
+                .collect()
+        };
+        keys.reduce(common).or_else(|| self.prefix.clone()).unwrap_or_default()
+    }
+}
+
+impl OldKeys {
+    /// Writes an export that only this user can read. It survives the process.
+    fn save(&mut self) -> io::Result<PathBuf> {
+        let file =
+            tempfile::Builder::new().prefix("bitacora-rollback-").suffix(".ndjson").tempfile()?;
+        let mut out = BufWriter::new(file);
+        out.write_all(to_line(&self.header).as_bytes())?;
+        for line in self.lines.elements() {
+            out.write_all(to_line(&line.map_err(io::Error::other)?).as_bytes())?;
+        }
+        writeln!(out, "{END_LINE}")?;
+        let file = out.into_inner().map_err(io::IntoInnerError::into_error)?;
+        file.as_file().sync_all()?;
+        Ok(file.into_temp_path().keep()?)
+    }
+}
+
+fn remove_copy(path: &Path) {
+    if let Err(error) = fs::remove_file(path) {
+        output::print_stderr(&format!("bitacora: cannot delete {}: {error}", path.display()));
+    }
+}
+
+fn parse_glob(text: &str) -> Result<Glob, globset::Error> {
+    if text.ends_with('/') { Glob::new(&format!("{text}*")) } else { Glob::new(text) }
+}
+
+/// Selects keys by `--include` and `--exclude`.
+struct Filter {
+    include: GlobSet,
+    exclude: GlobSet,
+    /// The positions of the `--exclude` patterns that have matched a key.
+    used_excludes: RefCell<BTreeSet<usize>>,
+}
+
+impl Filter {
+    fn new(args: &RollbackArgs) -> Result<Self, CliError> {
+        let compile = |globs: &[Glob]| {
+            GlobSet::new(globs).map_err(|error| CliError::Usage(error.to_string()))
+        };
+        Ok(Self {
+            include: compile(&args.include)?,
+            exclude: compile(&args.exclude)?,
+            used_excludes: RefCell::default(),
+        })
+    }
+
+    fn selects(&self, key: &[u8]) -> bool {
+        let key = Candidate::from_bytes(key);
+        let excluded_by = self.exclude.matches_candidate(&key);
+        self.used_excludes.borrow_mut().extend(&excluded_by);
+        excluded_by.is_empty() && (self.include.is_empty() || self.include.is_match_candidate(&key))
+    }
+
+    /// A mistyped pattern would protect nothing.
+    fn unused_excludes<'a>(&self, globs: &'a [Glob]) -> Vec<&'a Glob> {
+        let used = self.used_excludes.borrow();
+        globs
+            .iter()
+            .enumerate()
+            .filter(|(at, _)| !used.contains(at))
+            .map(|(_, glob)| glob)
+            .collect()
+    }
+}
