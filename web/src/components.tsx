@@ -97,6 +97,25 @@ export function Field({ label, set, rows, pattern, ...rest }: FieldProps) {
     );
 }
 
+interface SelectProps extends Pick<FieldProps, 'label' | 'value' | 'set'> {
+    options: string[];
+}
+
+/** One of the options, or the empty text for all. */
+export function Select({ label, options, value, set }: SelectProps) {
+    return (
+        <label class="field">
+            <span>{label}</span>
+            <select value={value} onChange={(event) => set(event.currentTarget.value)}>
+                <option value="">{t('all', 'todos')}</option>
+                {options.map((option) => (
+                    <option>{option}</option>
+                ))}
+            </select>
+        </label>
+    );
+}
+
 interface ChoiceProps<T> {
     label: string;
     options: [T, string][];

@@ -22,10 +22,12 @@ export const ms = (value: number) => `${count(value, value < 100 ? 2 : 0)}\u00a0
 export const formatTime = (unixMs: number) =>
     new Date(unixMs).toLocaleTimeString(language, { hourCycle: 'h23' });
 
+/** In UTC, like the dates in the filters of the log and the output of the command line. */
 export const formatDateTime = (unixMs: number) =>
     new Date(unixMs).toLocaleString(language, {
         dateStyle: 'medium',
-        timeStyle: 'medium',
+        timeStyle: 'long',
+        timeZone: 'UTC',
         hourCycle: 'h23',
     });
 

@@ -1,8 +1,8 @@
 // Keys: the folders and keys of a prefix, and beside them one key with its value and its history.
 
 import { useEffect, useRef, useState } from 'preact/hooks';
-import type { Change, History, Item, Page, Write } from './types';
-import { fetchJson, lines, send, useAction, usePolling, withTimeout } from './api';
+import type { Change, History, Item, Page, Token, Write } from './types';
+import { fetchJson, lines, send, token, useAction, usePolling, withTimeout } from './api';
 import { preview, type Bytes, percentEncode, fromHex, fromText, decodeKey } from './bytes';
 import { fromBase64, toBase64, toHex, toText, decodeValue, sanitize } from './bytes';
 import { Choice, Field, Form, ErrorNotice } from './components';
@@ -71,6 +71,8 @@ export function Keys({ show }: Props) {
         if (key !== 'new') location.hash = toHash('#keys', { key });
     };
     const close = () => setOpen(undefined);
+    const readable = useReadablePrefixes();
+    const mayList = readable?.some((it) => it.every((byte, at) => prefix[at] === byte));
     return (
         <div class={open ? 'panes has-detail' : 'panes'}>
             <div class="pane browser">
@@ -85,12 +87,17 @@ export function Keys({ show }: Props) {
                     </button>
                 </div>
                 <Breadcrumbs prefix={prefix} browse={setPrefix} />
-                <List
-                    key={percentEncode(prefix)}
-                    prefix={prefix}
-                    browse={setPrefix}
-                    open={setOpen}
-                />
+                {mayList && (
+                    <List
+                        key={percentEncode(prefix)}
+                        prefix={prefix}
+                        browse={setPrefix}
+                        open={setOpen}
+                    />
+                )}
+                {readable && !mayList && (
+                    <ReadablePrefixes prefixes={readable} browse={setPrefix} />
+                )}
             </div>
             {open && (
                 <div class="pane detail">
@@ -104,6 +111,47 @@ export function Keys({ show }: Props) {
                     )}
                 </div>
             )}
+        </div>
+    );
+}
+
+/** The prefixes that the token may read. Undefined until they are known. */
+function useReadablePrefixes() {
+    const all = [new Uint8Array()];
+    const [prefixes, setPrefixes] = useState<Bytes[] | undefined>(token ? undefined : all);
+    useEffect(() => {
+        const decode = ({ admin, read = [] }: Token) =>
+            admin
+                ? all
+                : read.map((it) => (typeof it === 'string' ? fromText(it) : fromBase64(it.base64)));
+        // After an error, the list reports its own.
+        if (token)
+            fetchJson<Token>({ path: '/v1/token' })
+                .then(decode, () => all)
+                .then(setPrefixes);
+    }, [token]);
+    return prefixes;
+}
+
+function ReadablePrefixes({
+    prefixes,
+    browse,
+}: {
+    prefixes: Bytes[];
+    browse: (prefix: Bytes) => void;
+}) {
+    return (
+        <div class="row">
+            <span class="hint">
+                {prefixes.length
+                    ? t('This token may read:', 'Este token puede leer:')
+                    : t('This token may read no keys.', 'Este token no puede leer claves.')}
+            </span>
+            {prefixes.map((prefix) => (
+                <button class="data" onClick={() => browse(prefix)}>
+                    <bdi>{preview(prefix, 120)}</bdi>
+                </button>
+            ))}
         </div>
     );
 }

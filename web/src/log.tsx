@@ -1,18 +1,24 @@
 // The logbook: who changed what and when, the newest first, and one record with its diff and Undo.
 
-import { diffLines } from 'diff';
-import { useState } from 'preact/hooks';
+import { useEffect, useState } from 'preact/hooks';
 import type { Change, Item, LogRecord, Pair, Write } from './types';
-import { fetchJson, send, sleep, useAction, usePolling, withTimeout } from './api';
-import { preview, fromText, toText, decodeKey, decodeValue, sanitize } from './bytes';
-import { Field, ErrorNotice } from './components';
+import { fetchJson, send, sleep, toProblem, useAction, usePolling, withTimeout } from './api';
+import { preview, fromText, toText, decodeKey, sanitize } from './bytes';
+import { Field, ErrorNotice, Select } from './components';
+import { changedFields, describeBinary, Diff, excerpts } from './diff';
 import { formatDateTime, formatList, t } from './i18n';
 import { currentParams, type Params, replaceHash, toHash, toQuery } from './location';
 
 const ROWS_SHOWN = 30;
 const KEYS_SHOWN = 3;
-/** The page of a record shows this many of its keys, and this many characters of each value. */
-const [DIFFS_SHOWN, DIFF_MAX_CHARS] = [50, 20_000];
+/** The page of a record shows this many of its keys. */
+const DIFFS_SHOWN = 50;
+/** A line shows this many fields of a key, and this many characters of each value. */
+const FIELDS_SHOWN = 3;
+const CHARS_SHOWN = 60;
+const KINDS =
+    'write undo expiry lease compaction discard retention cancel upgrade token leader membership';
+const OUTCOMES = 'applied rejected duplicate';
 /** With a filter, a page may be empty. The UI reads this many before it shows what it has. */
 const PAGES_MAX = 20;
 const POLL_INTERVAL_MS = 1000;
@@ -82,17 +88,18 @@ const toIndex = (param: Params[string]) =>
 const recordHash = (index: number) => `#log?record=${index}`;
 
 export function Log({ show }: Props) {
-    const { record, from, key, prefix, author, since, until } = currentParams();
+    const { record, from, key, prefix, exclude, author, kind, outcome, since, until } =
+        currentParams();
     const index = toIndex(record);
     if (index !== undefined) return <RecordPage key={index} index={index} show={show} />;
-    const filter: Params = { key, prefix: key ? undefined : prefix, author, since, until };
+    const keys = { key, prefix: key ? undefined : prefix, exclude: key ? undefined : exclude };
+    const filter: Params = { ...keys, author, kind, outcome, since, until };
+    const bind = (name: string) => ({
+        value: toText(filter[name] ?? new Uint8Array()) ?? '',
+        set: (text: string) => replaceHash(toHash('#log', { ...filter, [name]: fromText(text) })),
+    });
     const field = (name: string, label: string, placeholder?: string) => (
-        <Field
-            label={label}
-            placeholder={placeholder}
-            value={toText(filter[name] ?? new Uint8Array()) ?? ''}
-            set={(text) => replaceHash(toHash('#log', { ...filter, [name]: fromText(text) }))}
-        />
+        <Field label={label} placeholder={placeholder} {...bind(name)} />
     );
     return (
         <>
@@ -115,9 +122,16 @@ export function Log({ show }: Props) {
             )}
             <div class="row">
                 {!key && field('prefix', t('Key prefix', 'Claves que empiezan por'))}
+                {!key && field('exclude', t('Without the prefix', 'Sin las que empiezan por'))}
                 {field('author', t('Author', 'Autor'))}
-                {field('since', t('Since', 'Desde'), '1h, 2026-12-31, 42')}
-                {field('until', t('Until', 'Hasta'), t('now', 'ahora'))}
+                <Select label={t('Kind', 'Tipo')} options={KINDS.split(' ')} {...bind('kind')} />
+                <Select
+                    label={t('Outcome', 'Resultado')}
+                    options={OUTCOMES.split(' ')}
+                    {...bind('outcome')}
+                />
+                {field('since', t('Since (UTC)', 'Desde (UTC)'), '1h, 2026-12-31, 42')}
+                {field('until', t('Until (UTC)', 'Hasta (UTC)'), t('now', 'ahora'))}
             </div>
             <Records key={location.hash} filter={filter} from={toIndex(from)} />
         </>
@@ -136,6 +150,7 @@ function Records({ filter, from }: { filter: Params; from?: number }) {
                         : t(`None after index ${older}.`, `Ninguno después del índice ${older}.`)}
                 </p>
             )}
+            {rows?.length === 0 && older === undefined && <HistoryStart />}
             <ol class="rows log" aria-label={t('Records', 'Registros')}>
                 {rows?.map((row) => (
                     <li key={row.index}>
@@ -166,6 +181,22 @@ function Records({ filter, from }: { filter: Params; from?: number }) {
     );
 }
 
+/** Says where the history begins, if older records are gone. */
+function HistoryStart() {
+    const [detail, setDetail] = useState<string>();
+    useEffect(() => {
+        send({ path: '/v1/log?since=0&until=0' }).catch((error) => {
+            const problem = toProblem(error);
+            if (problem.code === 'compacted') setDetail(problem.detail);
+        });
+    }, []);
+    return detail ? (
+        <p class="hint" lang="en">
+            {sanitize(detail, 600)}
+        </p>
+    ) : null;
+}
+
 function describeAction(record: LogRecord) {
     const { kind, node, term, voters = [], undoes, action, name, until, limit } = record;
     const names = formatList(voters);
@@ -183,6 +214,7 @@ function describeAction(record: LogRecord) {
             `discard all records up to ${until}`,
             `descarta los registros hasta el ${until}`,
         ),
+        lease: t('a lease is granted or revoked', 'se crea o se revoca una concesión'),
         expiry: t('a lease expires', 'caduca una concesión'),
     };
     return kinds[kind] ?? [kind, action, name].filter(Boolean).join(' ');
@@ -198,7 +230,7 @@ function KeyLink({ pair }: { pair: Pair }) {
     const key = decodeKey(pair);
     return (
         <a href={toHash('#log', { key })}>
-            <bdi>{preview(key, 60)}</bdi>
+            <bdi>{preview(key, Infinity)}</bdi>
         </a>
     );
 }
@@ -226,51 +258,37 @@ const More = ({ row: { more } }: { row: Row }) =>
     more > 0 ? <div class="hint">{t(`and ${more} more`, `y ${more} más`)}</div> : null;
 
 function ChangeLine({ change }: { change: Change }) {
-    const value = (item: Item) =>
-        item.damaged ? (
-            <em>{t('damaged on this node', 'dañado en este nodo')}</em>
-        ) : (
-            <bdi>{preview(decodeValue(item), 60)}</bdi>
+    const head = (
+        <>
+            <span class="hint">{change.op}</span> <KeyLink pair={change} />
+        </>
+    );
+    const fields = changedFields(change, CHARS_SHOWN);
+    if (fields.length) {
+        const more = fields.length - FIELDS_SHOWN;
+        return (
+            <div class="data">
+                {head}: <bdi>{fields.slice(0, FIELDS_SHOWN).join('; ')}</bdi>
+                {more > 0 && t(`; and ${more} more`, `; y ${more} más`)}
+            </div>
         );
+    }
+    const [old, now] = excerpts(change.prev?.value ?? '', change.value ?? '', CHARS_SHOWN);
+    const value = (item: Item, text?: string) => {
+        if (item.damaged) return <em>{t('damaged on this node', 'dañado en este nodo')}</em>;
+        return item.value_base64 === undefined ? <bdi>{text}</bdi> : describeBinary(item);
+    };
     return (
         <div class="data">
-            <span class="hint">{change.op}</span> <KeyLink pair={change} />
-            {change.op === 'put' && <> = {value(change)}</>}
+            {head}
+            {change.op === 'put' && <> = {value(change, now)}</>}
             {change.prev && (
                 <span class="hint">
                     {' '}
-                    ({t('was', 'antes')} {value(change.prev)})
+                    ({t('was', 'antes')} {value(change.prev, old)})
                 </span>
             )}
         </div>
-    );
-}
-
-function Diff({ change }: { change: Change }) {
-    if (change.damaged || change.prev?.damaged) return <ChangeLine change={change} />;
-    const [before, after] = [change.prev, change].map((it) => it?.value ?? it?.value_base64 ?? '');
-    const text = (value = '') => sanitize(value, DIFF_MAX_CHARS).replace(/([^\n])$/, '$1\n');
-    const parts = diffLines(text(before), text(after), { timeout: 200 }) ?? [];
-    const marked = (mark: string, lines: string) => lines.replace(/.*\n/g, `${mark} $&`);
-    const isTruncated =
-        Boolean(change.value_bytes ?? change.prev?.value_bytes) ||
-        Math.max(before!.length, after!.length) > DIFF_MAX_CHARS;
-    return (
-        <>
-            <ChangeLine change={change} />
-            <pre class="value diff" translate={false} tabIndex={0}>
-                {parts.map(({ added, removed, value }) => {
-                    if (added) return <ins>{marked('+', value)}</ins>;
-                    return removed ? <del>{marked('-', value)}</del> : marked(' ', value);
-                })}
-            </pre>
-            {(isTruncated || !parts.length) && (
-                <p class="hint">
-                    {t('The whole diff:', 'Todas las diferencias:')}{' '}
-                    <code>bitacora log --diff</code>
-                </p>
-            )}
-        </>
     );
 }
 
@@ -319,7 +337,10 @@ function RecordPage({ index, show }: Props & { index: number }) {
             )}
             {row && <Summary row={row} />}
             {row?.changes?.map((change) => (
-                <Diff change={change} />
+                <>
+                    <ChangeLine change={change} />
+                    <Diff change={change} />
+                </>
             ))}
             {row && <More row={row} />}
             {Boolean(row?.changes?.length) && undoneAt === undefined && (

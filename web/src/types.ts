@@ -132,6 +132,11 @@ export interface LogRecord {
     changes?: Change[];
 }
 
+export interface Token {
+    admin: boolean;
+    read?: (string | { base64: string })[];
+}
+
 export interface Finding {
     severity: 'ok' | 'note' | 'warning' | 'critical';
     code: string;

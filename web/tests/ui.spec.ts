@@ -167,6 +167,30 @@ test('the log is followed and filtered, and a record is undone', async ({ page, 
     await expect(rows).toHaveCount(30);
 });
 
+test('a change shows its fields, folds its lines, and can be filtered', async ({
+    page,
+    cluster,
+}) => {
+    const [node] = await cluster.start(1);
+    const flag = (rollout: string) =>
+        `{"about":"a \\"long\\", {odd} text: ${'x'.repeat(300)}","on":[1,2],"rollout":${rollout}}`;
+    const lines = Array.from({ length: 200 }, (_, at) => `line ${at + 1}`).join('\n');
+    await node!.put('text', lines);
+    const { index } = await node!.put('text', lines.replace('line 151', 'changed'));
+    await node!.put('flag', flag('10'));
+    await node!.put('flag', flag('9007199254740993'));
+    await node!.put('status', 'busy');
+    await page.goto(`${node!.url}/#log`);
+    await page.getByLabel('Without the prefix').fill('stat');
+    await page.getByLabel('Kind').selectOption('write');
+    const rows = page.getByRole('list', { name: 'Records' }).getByRole('listitem');
+    await expect(rows).toHaveCount(4);
+    await expect(rows.first()).toContainText(/UTC.*flag: rollout: 10 → 9007199254740993$/);
+    await checkPage(page);
+    await page.goto(`${node!.url}/#log?record=${index}`);
+    await expect(page.locator('.diff')).toContainText(/^… 147 unchanged lines.*\+ changed/s);
+});
+
 test('hostile keys and values are shown as text, and change no layout', async ({
     page,
     cluster,
@@ -321,7 +345,7 @@ test('with a secret, the UI prompts for a token and keeps it in memory only', as
     await page.getByLabel('Key', { exact: true }).fill('app/a');
     await send(page, 'Write', 'The write is safe');
     await open(page, 'Keys');
-    await page.getByLabel('Key prefix').fill('app/');
+    await button(page, 'app/').click();
     await button(page, 'a').click();
     await expect(page.getByRole('region', { name: 'Value' })).toHaveText('hello');
 
