@@ -27,7 +27,7 @@ from pathlib import Path
 import pytest
 
 import logbook
-from cluster import Node, eventually, free_ports, wait_until_ready
+from cluster import BINARY, Node, eventually, free_ports, wait_until_ready
 from limited import LimitedCluster, volume
 from soak import HANGING, Counter, Group, IndexFiller, Reader, Session, Writer, key_range
 
@@ -330,6 +330,26 @@ def test_many_watchers_get_a_large_record_while_another_tenant_writes(tmp_path, 
                 cluster.call("PUT", "/v1/kv/other?timeout=30s", b"1")
         assert {count.result() for count in counts} == {12_000}
         assert max(cluster.peak_memory_bytes()) < cluster.limit_bytes // 2
+
+
+def test_a_large_delete_is_found_and_rolled_back_while_another_client_writes(tmp_path):
+    with LimitedCluster(tmp_path, 256 << 20) as cluster, ThreadPoolExecutor(1) as pool:
+        env = {"BITACORA_TOKEN": cluster.admin, "BITACORA_URL": cluster.nodes[0].url}
+
+        def run(*arguments: str) -> str:
+            return subprocess.check_output([BINARY, *arguments], env=env, text=True)
+
+        delete_jobs(cluster, 120_000)
+        index, record = run("log", "--prefix=jobs/", "-n1").split(maxsplit=1)
+        assert record.endswith("and 119997 more\n")
+        before = str(int(index) - 1)
+        rollback = pool.submit(run, "rollback", "--prefix=jobs/", "--to", before, "--yes")
+        while wait([rollback], 0.01).not_done:
+            cluster.call("PUT", "/v1/kv/other?timeout=30s", b"1")
+        assert "120000 written" in rollback.result()
+        now, then = run("export", "jobs/"), run("export", "jobs/", "--at", before)
+        assert now.splitlines()[1:] == then.splitlines()[1:]
+        logging.info("peaks of %s MiB", [it >> 20 for it in cluster.peak_memory_bytes()])
 
 
 def test_readers_that_stall_in_values_with_many_escapes_kill_no_node(tmp_path):
