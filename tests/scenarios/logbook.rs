@@ -185,7 +185,7 @@ fn a_write_can_be_undone_when_all_later_changes_were_undone() {
     let set = |value: &str| write(node, &put("/v1/kv/config", value.to_owned()));
     let [good, wrong, worse] = ["good", "wrong", "worse"].map(set);
     let (_, error) = node.shell(&format!("bitacora undo {wrong}"), 5);
-    assert!(error.contains(&format!("rollback --to {good} -- 'config'")), "{error}");
+    assert!(error.contains(&format!("--url {} --to {good} -- 'config'", node.url())), "{error}");
     write(node, &undo(worse));
     let (printed, _) = node.shell(&format!("bitacora undo {wrong}"), 0);
     assert!(printed.ends_with("config = good (was wrong)\n"), "{printed}");
