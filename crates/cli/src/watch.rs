@@ -76,7 +76,8 @@ fn format_change(index: u64, time_ms: Option<u64>, change: &KeyChange) -> String
 }
 
 fn format_item(index: u64, time_ms: Option<u64>, item: &Item, op: &str) -> String {
-    let (key, time) = (format_key(item), output::or_dash(time_ms.map(output::format_utc)));
+    let key = format_key(item);
+    let time = output::or_dash(time_ms.map(output::format_utc));
     let what = if op == "delete" {
         "deleted".to_owned()
     } else {
