@@ -5,7 +5,7 @@
 
 mod format;
 
-use bitacora_api::{LogEvent, PAGE_MAX, Receipt, UndoPlan};
+use bitacora_api::{LogEvent, PAGE_MAX, RECORD_OUTCOMES, Receipt, UndoPlan};
 use bitacora_client::tools::{ResumableStream, StreamEvent, is_explicit_node_list};
 use bitacora_client::{Client, Error, Method, Request, RequestKind, Response};
 use bitacora_types::Key;
@@ -40,7 +40,7 @@ pub struct LogArgs {
     #[arg(long, value_delimiter = ',')]
     kind: Vec<String>,
     /// Show only records with these outcomes
-    #[arg(long, value_delimiter = ',', value_parser = ["applied", "rejected", "duplicate"])]
+    #[arg(long, value_delimiter = ',', value_parser = RECORD_OUTCOMES)]
     outcome: Vec<String>,
     /// Show only records of this token, cert:NAME, system:anonymous or system:cluster
     #[arg(long, value_name = "NAME")]
