@@ -69,40 +69,49 @@ impl Moment {
 
     /// An index at which the keys were as at the beginning of this moment.
     pub(super) async fn index_at(self, context: &Context) -> Result<Index, StoreError> {
-        match self {
-            Self::Index(index) => Ok(index),
-            Self::Time(first, _) => search(context, first, Store::index_at).await,
-            Self::Age(age) => search(context, ago(context, age).await?, Store::index_at).await,
-            Self::Day(age) => {
-                search(context, day_start(context, age).await?, Store::index_at).await
-            }
+        match self.resolve(context).await? {
+            Bounds::Index(index) => Ok(index),
+            Bounds::Times { first_ms, .. } => search(context, first_ms, Store::index_at).await,
         }
     }
 
     /// The first entry that is not before this moment.
     pub(super) async fn first_index(self, context: &Context) -> Result<Index, StoreError> {
-        match self {
-            Self::Index(index) => Ok(index),
-            Self::Time(first, _) => search(context, first, Store::index_from).await,
-            Self::Age(age) => search(context, ago(context, age).await?, Store::index_from).await,
-            Self::Day(age) => {
-                search(context, day_start(context, age).await?, Store::index_from).await
-            }
+        match self.resolve(context).await? {
+            Bounds::Index(index) => Ok(index),
+            Bounds::Times { first_ms, .. } => search(context, first_ms, Store::index_from).await,
         }
     }
 
     /// The first entry after this moment.
     pub(super) async fn index_after(self, context: &Context) -> Result<Index, StoreError> {
-        match self {
-            Self::Index(index) => Ok(index.next()),
-            Self::Time(_, last) => search(context, last, Store::index_after).await,
-            Self::Age(age) => search(context, ago(context, age).await?, Store::index_after).await,
-            Self::Day(age) => {
-                search(context, day_start(context, age).await? + (DAY_MS - 1), Store::index_after)
-                    .await
-            }
+        match self.resolve(context).await? {
+            Bounds::Index(index) => Ok(index.next()),
+            Bounds::Times { last_ms, .. } => search(context, last_ms, Store::index_after).await,
         }
     }
+
+    async fn resolve(self, context: &Context) -> Result<Bounds, StoreError> {
+        let ago = |age| context.app.store.unix_ms_ago(age, context.deadline);
+        Ok(match self {
+            Self::Index(index) => Bounds::Index(index),
+            Self::Time(first_ms, last_ms) => Bounds::Times { first_ms, last_ms },
+            Self::Age(age) => {
+                let unix_ms = ago(age).await?;
+                Bounds::Times { first_ms: unix_ms, last_ms: unix_ms }
+            }
+            Self::Day(age) => {
+                let first_ms = ago(age).await? / DAY_MS * DAY_MS;
+                Bounds::Times { first_ms, last_ms: first_ms + (DAY_MS - 1) }
+            }
+        })
+    }
+}
+
+/// A moment that no longer depends on the clock. Times are milliseconds since 1970.
+enum Bounds {
+    Index(Index),
+    Times { first_ms: u64, last_ms: u64 },
 }
 
 /// A sum of durations, which may have weeks: `1w`, `1h30m`.
@@ -118,14 +127,6 @@ fn parse_age(text: &str) -> Option<Duration> {
     });
     let first = durations.next()??;
     durations.try_fold(first, |sum, duration| sum.checked_add(duration?))
-}
-
-async fn day_start(context: &Context, age: Duration) -> Result<u64, StoreError> {
-    Ok(ago(context, age).await? / DAY_MS * DAY_MS)
-}
-
-async fn ago(context: &Context, age: Duration) -> Result<u64, StoreError> {
-    context.app.store.unix_ms_ago(age, context.deadline).await
 }
 
 async fn search(
