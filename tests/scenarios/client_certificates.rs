@@ -15,15 +15,22 @@ use crate::support::{BITACORA, WAIT_TIMEOUT, eventually, secret};
 #[test]
 fn a_certificate_is_refused_until_its_declared_rights_are_applied_and_then_has_only_these() {
     let mut setup = Setup::start(3);
-    let (tls, stopped) = (setup.client("my app"), setup.cluster.followers()[0]);
-    // The format cannot be upgraded before a new leader has heard from all members.
-    setup.cluster.nodes.iter_mut().for_each(Node::kill);
-    setup.write("credentials.toml", "[certificates.'my app']\nread = ['app/']\nwrite = ['app/']");
-    (0..3).filter(|at| *at != stopped).for_each(|at| setup.cluster.nodes[at].start());
-    let leader = &setup.cluster.nodes[setup.cluster.leader()];
-    assert_eq!(send(leader, &tls, &get("/v1/kv/secret")).unwrap().code(), "not_ready");
-    setup.cluster.nodes[stopped].start();
+    let tls = setup.client("my app");
+    // Only the leader applies its file.
+    let rights = "[certificates.'my app']\nread = ['app/']\nwrite = ['app/']";
+    let early = setup.write("early.toml", rights);
+    let follower = setup.cluster.followers()[0];
+    setup.cluster.nodes[follower].kill();
+    setup.cluster.nodes[follower].set_flag("--credentials-file", early.to_str().unwrap());
+    setup.cluster.nodes[follower].start();
     setup.cluster.wait_until_ready();
+    let read_secret = |node| send(node, &tls, &get("/v1/kv/secret")).unwrap();
+    assert_eq!(read_secret(&setup.cluster.nodes[follower]).code(), "not_ready");
+    setup.write("credentials.toml", rights);
+    for node in &setup.cluster.nodes {
+        let is_limited = || (read_secret(node).status == 403).then_some(());
+        eventually("the rights are applied", WAIT_TIMEOUT, is_limited);
+    }
 
     let grant = || post("/v1/leases", r#"{"ttl":"1m"}"#);
     let foreign = setup.cluster.nodes[0].send(&grant()).field("lease");
@@ -31,8 +38,7 @@ fn a_certificate_is_refused_until_its_declared_rights_are_applied_and_then_has_o
     for node in &setup.cluster.nodes {
         send(node, &setup.client("other"), &put("/v1/kv/secret", "1")).unwrap().expect_status(200);
         let send = |request: Request| send(node, &tls, &request).unwrap();
-        let write = || (send(put("/v1/kv/app/a", "1")).status == 200).then_some(());
-        eventually("the rights are applied", WAIT_TIMEOUT, write);
+        send(put("/v1/kv/app/a", "1")).expect_status(200);
         let own = send(grant()).field("lease");
         send(post(format!("/v1/locks/app/{}?lease={}", node.port, own.as_str().unwrap()), ""))
             .expect_status(200);
