@@ -24,6 +24,9 @@ pub(super) const VERSION: u64 = 1;
 /// The last line. Without it, an export is incomplete.
 pub(super) const END_LINE: &str = r#"{"end":true}"#;
 
+/// Each print flushes stdout.
+const OUTPUT_BUFFER_BYTES: usize = 64 << 10;
+
 /// `bitacora export`.
 #[derive(Debug, clap::Args)]
 pub struct ExportArgs {
@@ -281,10 +284,13 @@ pub async fn export(args: ExportArgs) -> Result<Exit, CliError> {
     let mut progress = (!io::stdout().is_terminal()).then(|| Progress::keys("exporting", None));
     let mut next = reader.next().await?;
     let header = reader.header(prefix);
-    output::print_bytes(to_line(&header).as_bytes());
+    let mut text = to_line(&header);
     let mut keys = 0_u64;
     while let Some(line) = next {
-        if !output::print_bytes(to_line(&line).as_bytes()) {
+        text.push_str(&to_line(&line));
+        if text.len() >= OUTPUT_BUFFER_BYTES
+            && !output::print_bytes(std::mem::take(&mut text).as_bytes())
+        {
             return Ok(Exit::Ok);
         }
         keys += 1;
@@ -294,6 +300,9 @@ pub async fn export(args: ExportArgs) -> Result<Exit, CliError> {
         next = reader.next().await?;
     }
     drop(progress);
+    if !output::print_bytes(text.as_bytes()) {
+        return Ok(Exit::Ok);
+    }
     output::print_stderr(&format!("exported {keys} keys at index {}", header.index));
     output::print_line(END_LINE);
     Ok(Exit::Ok)
