@@ -12,8 +12,8 @@ use bitacora_state::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, Txn, TxnKind, TxnOp,
 };
 use bitacora_state::command::{
-    Command, Cutoff, DecodeError, Expiry, Format, HistoryLimit, NewToken, Precondition, Principal,
-    Proposal, Retention, TokenChange, TokenExpiry, UnsupportedFormat, decode_proposal,
+    Annotation, Command, Cutoff, DecodeError, Expiry, Format, HistoryLimit, NewToken, Precondition,
+    Principal, Proposal, Retention, TokenChange, TokenExpiry, UnsupportedFormat, decode_proposal,
     encode_proposal,
 };
 use bitacora_state::{Action, EntryContent, HistoryItem, State, snapshot};
@@ -40,7 +40,13 @@ fn value(bytes: &'static [u8]) -> Value {
 
 fn proposal(command: Command) -> Proposal {
     let origin = "node_1".parse().unwrap();
-    Proposal { wall_unix_ms: 1_766_000_000_123, origin, principal: None, command }
+    Proposal {
+        wall_unix_ms: 1_766_000_000_123,
+        origin,
+        principal: None,
+        annotation: Annotation::default(),
+        command,
+    }
 }
 
 fn put(precondition: Precondition) -> Proposal {
@@ -238,6 +244,12 @@ fn golden_ttl_in_txn() -> (&'static str, Proposal) {
     ("proposal-txn-ttl.bin", proposal(Command::Txn(vec![put].into())))
 }
 
+/// Format 14.
+fn golden_annotation() -> (&'static str, Proposal) {
+    let annotation = Annotation { author: "ci".parse().ok(), message: "¿por qué?".parse().ok() };
+    ("proposal-annotated.bin", Proposal { annotation, ..put(Precondition::None) })
+}
+
 fn golden_state() -> State {
     state_after(format_12_proposals())
 }
@@ -253,9 +265,11 @@ fn state_after(proposals: impl Iterator<Item = (&'static str, Proposal)>) -> Sta
 }
 
 fn all_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
-    format_12_proposals()
-        .chain(golden_declarations())
-        .chain([golden_retention(), golden_ttl_in_txn()])
+    format_12_proposals().chain(golden_declarations()).chain([
+        golden_retention(),
+        golden_ttl_in_txn(),
+        golden_annotation(),
+    ])
 }
 
 fn format_12_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
@@ -332,13 +346,17 @@ fn history_items_match_the_golden_file() {
 }
 
 #[test]
-fn the_record_of_a_retention_matches_the_golden_file() {
-    let state = state_after([golden_retention()].into_iter());
-    let item = state.current().history_item(1).unwrap();
-    let mut bytes = Vec::new();
-    item.encode(&mut bytes);
-    assert_eq!(bytes, golden("history-item-retention.bin", &bytes), "the bytes have changed");
-    assert_eq!(HistoryItem::decode(&bytes), Some(item));
+fn the_records_of_format_14_match_their_golden_files() {
+    let create_token = golden_tokens().remove(0);
+    let state = state_after([golden_retention(), golden_annotation(), create_token].into_iter());
+    for (sequence, name) in (1..).zip(["retention", "message", "rights"]) {
+        let item = state.current().history_item(sequence).unwrap();
+        let mut bytes = Vec::new();
+        item.encode(&mut bytes);
+        let name = format!("history-item-{name}.bin");
+        assert_eq!(bytes, golden(&name, &bytes), "{name}: the bytes have changed");
+        assert_eq!(HistoryItem::decode(&bytes), Some(item));
+    }
 }
 
 #[test]
@@ -438,14 +456,20 @@ proptest! {
         wall_unix_ms in any::<u64>(),
         origin in "[a-zA-Z0-9._-]{1,63}",
         token in option::of((any::<u64>(), "[a-zA-Z0-9._-]{1,63}")),
+        author in option::of("[a-z]{1,63}"),
+        message in option::of("[ -~é]{1,127}"),
         command in any_command(),
     ) {
+        let annotation = Annotation {
+            author: author.map(|name| name.parse().unwrap()),
+            message: message.map(|text| text.parse().unwrap()),
+        };
         let origin: NodeName = origin.parse().unwrap();
         let principal = |(id, name): (u64, String)| {
             Principal { token: TokenId::new(id), name: name.parse().unwrap() }
         };
         let principal = token.map(principal);
-        let proposal = Proposal { wall_unix_ms, origin, principal, command };
+        let proposal = Proposal { wall_unix_ms, origin, principal, annotation, command };
         prop_assert_eq!(decode_proposal(&encode_proposal(&proposal)), Ok(proposal));
     }
 

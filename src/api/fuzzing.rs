@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue, Uri};
 use bitacora_config::load;
-use bitacora_state::command::{Command, Proposal, decode_proposal, encode_proposal};
+use bitacora_state::command::{Annotation, Command, Proposal, decode_proposal, encode_proposal};
 use bitacora_telemetry::TraceContext;
 use bitacora_types::{ClusterId, Key, NodeName, NodeUrl, parse_duration};
 use bytes::{Buf, Bytes};
@@ -80,7 +80,13 @@ fn frame(bytes: &[u8]) {
 fn transaction(bytes: &[u8]) {
     let Ok(read) = txn::parse(bytes) else { return };
     let (Ok(origin), command) = ("fuzz".parse(), Command::Txn(read)) else { return };
-    let proposal = Proposal { wall_unix_ms: 0, origin, principal: None, command };
+    let proposal = Proposal {
+        wall_unix_ms: 0,
+        origin,
+        principal: None,
+        annotation: Annotation::default(),
+        command,
+    };
     assert_eq!(decode_proposal(&encode_proposal(&proposal)), Ok(proposal), "a transaction");
 }
 

@@ -18,7 +18,7 @@ use bitacora_os::disk::{Disk, FileReader, OpenMode};
 use bitacora_os::lock;
 use bitacora_security::token::TokenText;
 use bitacora_state::command::{
-    NewToken, TokenChange, TokenExpiry, TokenOutcome, certificate_token_ids,
+    Annotation, NewToken, TokenChange, TokenExpiry, TokenOutcome, certificate_token_ids,
 };
 use bitacora_state::{DeclarationStatus, StateView, Token};
 use bitacora_tasks::{OnError, Tasks};
@@ -268,7 +268,9 @@ impl Store {
         for new in pending() {
             let (name, old_expiry) = (new.name.clone(), self.token_expiry(whole_ms(GRACE_DEFAULT)));
             let change = TokenChange::Declare { old_expiry, new: Box::new(new) };
-            if self.change_token(change, None, deadline()).await?.1 == TokenOutcome::Applied {
+            if self.change_token(change, None, Annotation::default(), deadline()).await?.1
+                == TokenOutcome::Applied
+            {
                 tracing::info!(event = "declared", token = name.as_str(), "applied a declaration");
             }
         }

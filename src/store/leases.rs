@@ -19,7 +19,7 @@ use bitacora_consensus::RemainingLease;
 use bitacora_consensus::error::ProposeError;
 use bitacora_os::{LockGuard, lock};
 use bitacora_state::command::txn::TxnOp;
-use bitacora_state::command::{Command, Principal};
+use bitacora_state::command::{Annotation, Command, Principal};
 use bitacora_state::{Lease, Owner, StateView};
 use bitacora_tasks::{OnError, StopToken, Tasks};
 use bitacora_types::{Index, Key, LeaseId, Term, whole_ms};
@@ -298,7 +298,7 @@ impl Store {
             TxnOp::Revoke { lease: *lease, granted }
         };
         let ops: Vec<TxnOp> = leases.iter().map(revoke).collect();
-        let proposal = self.build_proposal(None, Command::Txn(ops.into()));
+        let proposal = self.build_proposal(None, Annotation::default(), Command::Txn(ops.into()));
         self.inner.consensus.propose(&proposal, None).await.map(drop)
     }
 
@@ -391,7 +391,13 @@ mod tests {
         let command = Command::Txn(vec![grant].into());
         let origin = "node1".parse().unwrap();
         let mut state = State::new();
-        let proposal = Proposal { wall_unix_ms: 0, origin, principal: None, command };
+        let proposal = Proposal {
+            wall_unix_ms: 0,
+            origin,
+            principal: None,
+            annotation: Annotation::default(),
+            command,
+        };
         state.apply(Position { term, index }, Some(proposal)).unwrap();
         (state.view(), (id, index))
     }

@@ -8,8 +8,8 @@ use bitacora_consensus::error::BarrierError;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_state::command::{Cutoff, Outcome};
 use bitacora_state::{
-    ChangePage, HistoryItem, KeyChange, Load, Owner, RangeItem, ReadError, RecordPage, RecordPiece,
-    RecordScan, Sequence, StateView, borrowed,
+    ChangePage, HistoryItem, ItemVerdict, KeyChange, Load, Owner, RangeItem, ReadError, RecordPage,
+    RecordPiece, RecordScan, Sequence, StateView, borrowed,
 };
 use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, WriteId, whole_ms};
 use futures_util::{Stream, stream};
@@ -474,11 +474,11 @@ impl Store {
         &self,
         budget: &Budget,
         scan: RecordScan,
-        is_wanted: impl Fn(&HistoryItem) -> bool + Send + 'static,
+        judge: impl Fn(&HistoryItem) -> ItemVerdict + Send + 'static,
     ) -> Result<RecordPage, StoreError> {
         budget.wait_for_memory().await?;
         let behind = self.next_index().get().saturating_sub(scan.indexes.start.get());
-        match (behind <= INLINE_ENTRIES_MAX).then(|| self.view().records(&scan, &is_wanted)) {
+        match (behind <= INLINE_ENTRIES_MAX).then(|| self.view().select_records(&scan, &judge)) {
             None | Some(Err(ReadError::NotCached)) => {}
             Some(page) => return Ok(page?),
         }
@@ -487,7 +487,7 @@ impl Store {
             // Other pages may have taken the memory while this one has waited for its turn.
             charged.admit()?;
             let _reading = charged.overdraw(PAGE_MEMORY_BYTES);
-            let page = store.view().records(&scan, is_wanted)?;
+            let page = store.view().select_records(&scan, judge)?;
             let permit = charged.overdraw(page.items.iter().map(HistoryItem::memory_len).sum());
             Ok::<_, StoreError>((page, permit))
         };

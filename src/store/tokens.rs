@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bitacora_consensus::error::ProposeError;
 use bitacora_state::command::{
-    Command, Denied, Outcome, Principal, TokenChange, TokenExpiry, TokenOutcome,
+    Annotation, Command, Denied, Outcome, Principal, TokenChange, TokenExpiry, TokenOutcome,
 };
 use bitacora_state::{StateView, Token};
 use bitacora_tasks::{OnError, Tasks};
@@ -104,10 +104,11 @@ impl Store {
         &self,
         change: TokenChange,
         principal: Option<Principal>,
+        annotation: Annotation,
         deadline: Instant,
     ) -> Result<(Index, TokenOutcome), StoreError> {
-        let proposal = self.build_proposal(principal, Command::Token(change));
-        self.require_format(proposal.command.format(), deadline).await?;
+        let proposal = self.build_proposal(principal, annotation, Command::Token(change));
+        self.require_format(&proposal.command, &proposal.annotation, deadline).await?;
         let proposed = self.inner.consensus.propose(&proposal, None);
         let committed = tokio::time::timeout_at(deadline, proposed).await;
         let committed = committed.unwrap_or_else(|_| Err(ProposeError::timeout()))?;
@@ -150,7 +151,9 @@ impl Store {
         let expired: Vec<(TokenId, Arc<Token>)> = self.with_state(find);
         for (id, token) in expired {
             let change = TokenChange::Expire { id, expires_unix_ms: token.expiry.unix_ms };
-            let removed = self.change_token(change, None, Instant::now() + PROPOSE_TIMEOUT).await;
+            let removed = self
+                .change_token(change, None, Annotation::default(), Instant::now() + PROPOSE_TIMEOUT)
+                .await;
             // After an error, the next poll proposes the same again.
             if matches!(removed, Ok((_, TokenOutcome::Applied))) {
                 tracing::info!(

@@ -90,6 +90,23 @@ impl Revert {
         }
     }
 
+    /// The existing lease that the key has after the undo.
+    pub fn lease(&self) -> Option<LeaseId> {
+        match self.operation {
+            TxnOp::Put { expiry: Expiry::WithLease(lease), .. } => Some(lease),
+            TxnOp::Update { .. } => self.current.as_ref()?.metadata().lease,
+            _ => None,
+        }
+    }
+
+    /// The TTL of the new lease that the key gets.
+    pub const fn ttl_ms(&self) -> Option<u64> {
+        match self.operation {
+            TxnOp::Put { expiry: Expiry::After { ttl_ms }, .. } => Some(ttl_ms),
+            _ => None,
+        }
+    }
+
     fn is_unchanged(&self) -> Condition {
         // The index of a missing key is 0.
         let index = self.current.as_ref().map_or(0, |entry| entry.metadata().modify_index.get());

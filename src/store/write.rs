@@ -8,7 +8,9 @@ use bitacora_consensus::raft::CommittedProposal;
 use bitacora_os::lock;
 use bitacora_state::TxnAbort;
 use bitacora_state::command::txn::Txn;
-use bitacora_state::command::{Command, Format, Outcome, Principal, Proposal, StateGrowth};
+use bitacora_state::command::{
+    Annotation, Command, Format, Outcome, Principal, Proposal, StateGrowth, TokenChange,
+};
 use bitacora_telemetry::metrics::WritePhase;
 use bitacora_telemetry::traces::TraceId;
 use bitacora_telemetry::{Span, TraceContext};
@@ -41,6 +43,8 @@ pub struct WriteOptions {
     pub budget: Budget,
     /// The token of the request.
     pub principal: Option<Principal>,
+    /// For its record.
+    pub annotation: Annotation,
     /// How many voters must have the write on disk; `None`: a majority.
     pub acks: Option<Acks>,
     /// A member that must also have it on disk. It may be a learner.
@@ -129,14 +133,18 @@ impl Store {
     ) -> Result<Receipt, StoreError> {
         let (wanted, deadline) = (self.required_acks(options.acks)?, options.deadline);
         self.check_rights(options.principal.as_ref(), command)?;
-        self.require_format(command.format(), deadline).await?;
+        self.require_format(command, &options.annotation, deadline).await?;
         if matches!(command.without_write_id(), Command::Txn(_)) {
             self.preload(command, options).await?;
         }
         let admitted = self.admit(command, options).await?;
         let written_bytes = admitted.written_bytes;
         let cancels = matches!(command, Command::Cancel { .. });
-        let proposal = self.build_proposal(options.principal.clone(), command.clone());
+        let proposal = self.build_proposal(
+            options.principal.clone(),
+            options.annotation.clone(),
+            command.clone(),
+        );
         // The write is in flight until enough voters have it, so a leadership transfer waits for
         // them.
         let raft = &self.inner.consensus.raft;
@@ -234,11 +242,17 @@ impl Store {
     }
 
     /// A command of this node, with the token of the client that has requested it.
-    pub fn build_proposal(&self, principal: Option<Principal>, command: Command) -> Proposal {
+    pub fn build_proposal(
+        &self,
+        principal: Option<Principal>,
+        annotation: Annotation,
+        command: Command,
+    ) -> Proposal {
         Proposal {
             wall_unix_ms: self.wall_unix_ms(),
             origin: self.inner.me.clone(),
             principal,
+            annotation,
             command,
         }
     }
@@ -266,14 +280,26 @@ impl Store {
         self.inner.consensus.raft.capture_outcome()
     }
 
-    /// Makes sure that all members can read commands of this format.
+    /// Makes sure that the members can read this proposal. The record of a new token needs a newer
+    /// format only to show its rights, so an older member does not prevent it.
     pub(super) async fn require_format(
         &self,
-        format: Format,
+        command: &Command,
+        annotation: &Annotation,
         deadline: Instant,
     ) -> Result<(), StoreError> {
+        use TokenChange::{Create, Declare, Rotate};
+        let ensure =
+            |format| Box::pin(self.inner.consensus.ensure_cluster_format(format, deadline));
+        if matches!(command, Command::Token(Create(_) | Declare { .. } | Rotate { .. })) {
+            match ensure(Format::ANNOTATIONS).await {
+                Ok(()) | Err(ProposeError::NotUpgraded { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let format = command.format().max(annotation.format());
         if format > Format::OLDEST {
-            Box::pin(self.inner.consensus.ensure_cluster_format(format, deadline)).await?;
+            ensure(format).await?;
         }
         Ok(())
     }

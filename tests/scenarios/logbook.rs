@@ -98,8 +98,12 @@ fn a_token_sees_and_undoes_only_what_it_may() {
     let seen = records(node, &get("/v1/log").token(&ana));
     let summary =
         |it: &Json| json!([it["kind"], it["author"], it["changes"].as_array().map(Vec::len)]);
-    let expected =
-        json!([["leader", "system:cluster", null], ["write", "luis", 1], ["write", "admin", 1]]);
+    let expected = json!([
+        ["leader", "system:cluster", null],
+        ["upgrade", "system:cluster", null],
+        ["write", "luis", 1],
+        ["write", "admin", 1]
+    ]);
     assert_eq!(seen.iter().map(summary).collect::<Json>(), expected);
     let history = node.send(&get("/v1/history/app/price").token(&ana));
     assert_eq!(history.field("changes")[0]["author"], "luis");

@@ -48,6 +48,7 @@ mod lost_entries;
 mod membership;
 #[cfg(target_os = "linux")]
 mod memory;
+mod messages;
 mod metrics;
 mod openapi;
 mod panics;

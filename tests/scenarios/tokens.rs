@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bitacora_consensus::archive::restore::{RestoreTarget, restore};
 use bitacora_os::Os;
-use bitacora_state::command::{Command, NewToken, Proposal, TokenChange, TokenExpiry};
+use bitacora_state::command::{Annotation, Command, NewToken, Proposal, TokenChange, TokenExpiry};
 use bitacora_types::{Index, Position, Rights, Term, TokenId};
 
 use crate::support;
@@ -56,7 +56,13 @@ fn doctor_and_a_metric_warn_before_a_token_expires_and_the_printed_command_renew
     let (id, name) = (TokenId::new(7), "web".parse().unwrap());
     let new = NewToken { id, name, hash: [7; 32], rights: Rights::ADMIN, expiry };
     let (origin, command) = ("a".parse().unwrap(), Command::Token(TokenChange::Create(new)));
-    let proposal = Proposal { wall_unix_ms: 0, origin, principal: None, command };
+    let proposal = Proposal {
+        wall_unix_ms: 0,
+        origin,
+        principal: None,
+        annotation: Annotation::default(),
+        command,
+    };
     state.apply(Position { term: Term::new(3), index: Index::new(5) }, Some(proposal)).unwrap();
     let mut cluster = Cluster::unstarted(1, &[]);
     let node = &mut cluster.nodes[0];

@@ -63,6 +63,7 @@ pub struct Client {
     pub(crate) timeout: Duration,
     pub(crate) on_warning: fn(&str),
     credentials: Credentials,
+    message: Option<String>,
 }
 
 /// A successful response.
@@ -179,7 +180,7 @@ impl Client {
             .map_err(|error| {
                 Error::NotSent(format!("HTTP client error: {}", root_cause(&error)))
             })?;
-        Ok(Self { http, urls, timeout, on_warning: |_| (), credentials })
+        Ok(Self { http, urls, timeout, on_warning: |_| (), credentials, message: None })
     }
 
     /// The same client for other nodes of the cluster, with another timeout.
@@ -197,6 +198,13 @@ impl Client {
     #[must_use]
     pub fn with_warning_handler(self, on_warning: fn(&str)) -> Self {
         Self { on_warning, ..self }
+    }
+
+    /// The same client, whose writes have this message in their records. A message is one line of
+    /// at most 255 bytes; a write with any other fails, and changes nothing.
+    #[must_use]
+    pub fn with_message(&self, message: impl Into<String>) -> Self {
+        Self { message: Some(message.into()), ..self.clone() }
     }
 
     /// The same client with another timeout for each request.
@@ -486,6 +494,11 @@ impl Client {
         let mut builder = self.http.request(request.method.clone(), url);
         for (name, value) in &request.headers {
             builder = builder.header(*name, value);
+        }
+        if let Some(message) = &self.message
+            && request.method != Method::GET
+        {
+            builder = builder.header("Bitacora-Message", message);
         }
         if let Some(bytes) = &request.body {
             // Without this header, the node would think that an empty value was forgotten.

@@ -89,6 +89,8 @@ pub struct KeyChange {
     pub op: String,
     /// The key before the change. A watch has it only with `prev=true`.
     pub prev: Option<Item>,
+    /// Only in the plan of an undo: the key gets a new lease with this TTL.
+    pub ttl_ms: Option<u64>,
     /// Only in a history. A record and a watch have the index, the time and the author once.
     pub index: Option<u64>,
     pub time_ms: Option<u64>,

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
 use crate::keys::{Item, KeyChange};
+use crate::tokens::Token;
 
 /// The values of [`Record::kind`].
 pub const RECORD_KINDS: [&str; 13] = [
@@ -36,6 +37,8 @@ pub struct Record {
     pub time_ms: u64,
     /// The name of a token, `cert:NAME`, `system:anonymous` or `system:cluster`.
     pub author: String,
+    /// The reason that the author has given.
+    pub message: Option<String>,
     #[schemars(extend("enum" = RECORD_KINDS))]
     pub kind: String,
     #[schemars(extend("enum" = RECORD_OUTCOMES))]
@@ -61,6 +64,10 @@ pub struct Record {
     pub action: Option<String>,
     /// Of a `token`.
     pub name: Option<String>,
+    /// Of a `token`: its rights, if the record has them.
+    pub token: Option<Token>,
+    /// How many more keys it has that the client may read, but the filters have left out.
+    pub other_keys: Option<u64>,
     /// In a summary: how many more `keys` or `changes` it has.
     pub omitted: Option<u64>,
     /// If it has no changes: the keys that it would have written.

@@ -14,7 +14,7 @@ use bitacora_types::Key;
 use super::error::CliError;
 use super::exit::Exit;
 use super::export::{END_LINE, FORMAT, Header, KeyLine, KeyReader, VERSION};
-use super::options::ClientArgs;
+use super::options::{ClientArgs, MessageArgs};
 use super::output;
 use super::progress::Progress;
 use super::reconcile::{ExtraKeys, LeasedKeys, Plan, Policy, Preview, Writer};
@@ -35,6 +35,8 @@ pub struct ImportArgs {
     /// Print what would change, and change nothing
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    message: MessageArgs,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -58,7 +60,7 @@ pub async fn import(args: ImportArgs) -> Result<Exit, CliError> {
         export.check_may_prune()?;
     }
     let Export { header, mut lines, offsets } = export;
-    let client = args.client.client()?;
+    let client = args.message.add_to_client(args.client.client()?);
     let list = Request::new(Method::GET, "/v1/kv").query("prefix", Some(&header.prefix));
     let current = KeyReader::new(&client, vec![list.timeout(args.client.timeout)], None);
     let wanted = offsets.into_values().map(|offset| lines.get(offset));

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::curl::{BodySource, curl_command_with_body};
 use super::error::{CliError, is_denied};
 use super::exit::Exit;
-use super::options::{ClientArgs, parse_acks};
+use super::options::{ClientArgs, MessageArgs, parse_acks};
 use super::output::shell_quote;
 use super::output::{self, OutputFormat, escape_and_truncate, or_dash};
 use super::token::whoami_request;
@@ -118,6 +118,8 @@ pub struct WriteArgs {
     /// Show which nodes have the write on disk, and how long each took
     #[arg(long)]
     receipt: bool,
+    #[command(flatten)]
+    message: MessageArgs,
     #[command(flatten)]
     pub(super) client: ClientArgs,
 }
@@ -273,8 +275,9 @@ impl WriteArgs {
         body: Option<BodySource>,
         effect: impl FnOnce(&Receipt) -> Option<String>,
     ) -> Result<Option<Receipt>, CliError> {
-        let Self { acks, receipt: has_table, client } = self;
-        let mut request = request.query("acks", acks.as_ref()).timeout(client.timeout);
+        let Self { acks, receipt: has_table, message, client } = self;
+        let mut request =
+            message.add_to(request).query("acks", acks.as_ref()).timeout(client.timeout);
         if client.curl {
             output::print_line(&curl_command_with_body(&request, body.as_ref(), &client.client()?));
             return Ok(None);

@@ -5,10 +5,12 @@
 
 mod format;
 
-use bitacora_api::{LogEvent, PAGE_MAX, RECORD_OUTCOMES, Receipt, UndoPlan};
+use std::time::Duration;
+
+use bitacora_api::{KeyChange, LogEvent, PAGE_MAX, RECORD_OUTCOMES, Receipt, UndoPlan};
 use bitacora_client::tools::{ResumableStream, StreamEvent, is_explicit_node_list};
 use bitacora_client::{Client, Error, Method, Request, RequestKind, Response};
-use bitacora_types::Key;
+use bitacora_types::{Key, format_duration};
 
 use self::format::format_record;
 use super::diff::{format_change, format_diff};
@@ -290,7 +292,10 @@ pub async fn undo(UndoArgs { index, dry_run, write }: UndoArgs) -> Result<Exit, 
     let plan_request = plan_request.with_kind(RequestKind::Read);
     let with_urls = |error| add_url_option(error, &write.client);
     if dry_run {
-        let format = |plan: &UndoPlan| format_diff(&plan.changes);
+        let format = |plan: &UndoPlan| {
+            let diffs = plan.changes.iter().map(format_planned_diff);
+            diffs.collect::<Vec<_>>().join("\n")
+        };
         write.client.send_and_print(&plan_request, format).await.map_err(with_urls)?;
         output::print_stderr("this was a dry run: nothing was changed");
         return Ok(Exit::Ok);
@@ -304,9 +309,32 @@ pub async fn undo(UndoArgs { index, dry_run, write }: UndoArgs) -> Result<Exit, 
     let effect = |_: &Receipt| Some(format!("index {index} is undone"));
     write.send(request, None, effect).await.map_err(with_urls)?;
     for change in &plan.changes {
-        output::print_line(&format!("  {}", format_change(change)));
+        let expiry = new_expiry(change).map(|expiry| format!(", {expiry}"));
+        output::print_line(&format!("  {}{}", format_change(change), expiry.unwrap_or_default()));
     }
     Ok(Exit::Ok)
+}
+
+fn format_planned_diff(change: &KeyChange) -> String {
+    let diff = format_diff(std::slice::from_ref(change));
+    match new_expiry(change) {
+        Some(expiry) => format!("{diff}\n\\ {expiry}"),
+        None => diff,
+    }
+}
+
+/// How an undo changes the expiry of a key.
+fn new_expiry(KeyChange { item, op, prev, ttl_ms, .. }: &KeyChange) -> Option<String> {
+    if let Some(ttl_ms) = ttl_ms {
+        return Some(format!("expires in {}", format_duration(Duration::from_millis(*ttl_ms))));
+    }
+    if op == "delete" || item.lease.as_ref() == prev.as_ref().and_then(|prev| prev.lease.as_ref()) {
+        return None;
+    }
+    Some(match &item.lease {
+        Some(lease) => format!("expires with lease {lease}"),
+        None => "no longer expires".to_owned(),
+    })
 }
 
 /// Makes the `rollback` command in a refusal use the same nodes.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bitacora_client::tools::{LOCAL_NODES, ResumableStream, StreamEvent, is_explicit_node_list};
 use bitacora_client::{Client, Error, Request, Response};
-use bitacora_types::{NodeUrl, parse_duration};
+use bitacora_types::{Message, NodeUrl, parse_duration};
 use serde::de::DeserializeOwned;
 
 use super::credentials::resolve_urls_and_credentials;
@@ -30,6 +30,34 @@ impl OutputArgs {
             return print_text();
         }
         output::print_line(&document.to_string());
+    }
+}
+
+/// The reason for a write.
+#[derive(Debug, Clone, clap::Args)]
+pub struct MessageArgs {
+    /// Why you make this change: one line, which `bitacora log` shows
+    #[arg(short, long, value_name = "TEXT")]
+    message: Option<Message>,
+}
+
+impl MessageArgs {
+    /// The message, if there is one.
+    pub fn text(&self) -> Option<&str> {
+        self.message.as_ref().map(Message::as_str)
+    }
+
+    /// Adds the message to a request.
+    pub fn add_to(&self, request: Request) -> Request {
+        request.header("Bitacora-Message", self.text())
+    }
+
+    /// The same client, with the message in all its writes.
+    pub fn add_to_client(&self, client: Client) -> Client {
+        match self.text() {
+            Some(text) => client.with_message(text),
+            None => client,
+        }
     }
 }
 

@@ -50,7 +50,7 @@ fn for_terminal(bytes: &[u8]) -> String {
     let Ok(text) = str::from_utf8(bytes) else { return describe_binary(bytes.len()) };
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
-        if is_hidden(c) && !matches!(c, '\n' | '\t') {
+        if is_escaped_on_terminal(c) {
             // Writing to a String cannot fail.
             let _ = write!(out, "\\u{:04x}", u32::from(c));
         } else {
@@ -58,6 +58,10 @@ fn for_terminal(bytes: &[u8]) -> String {
         }
     }
     out
+}
+
+fn is_escaped_on_terminal(c: char) -> bool {
+    is_hidden(c) && !matches!(c, '\n' | '\t')
 }
 
 /// Whether a character controls a terminal, is invisible, or changes the direction of the text.
@@ -194,6 +198,9 @@ pub fn shell_quote(word: &str) -> String {
     if !word.is_empty() && word.chars().all(plain) {
         return word.to_owned();
     }
+    if word.contains(is_escaped_on_terminal) {
+        return format!("$'{}'", word.as_bytes().escape_ascii());
+    }
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
@@ -206,6 +213,11 @@ mod tests {
         let rows = [vec!["node1".into(), "leader".into()], vec!["n".into(), "follower".into()]];
         let expected = "NODE   ROLE\nnode1  leader\nn      follower";
         assert_eq!(format_table(&["NODE", "ROLE"], &rows), expected);
+    }
+
+    #[test]
+    fn a_quoted_word_survives_the_escapes_of_a_terminal() {
+        assert_eq!(shell_quote("a'\u{1b}\u{200b}"), r"$'a\'\x1b\xe2\x80\x8b'");
     }
 
     #[test]

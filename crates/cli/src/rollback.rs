@@ -16,7 +16,7 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::export::{END_LINE, Header, KeyLine, KeyReader, to_line};
 use super::kv::{MOMENT, parse_prefix};
-use super::options::ClientArgs;
+use super::options::{ClientArgs, MessageArgs};
 use super::output::{self, shell_quote};
 use super::progress::Progress;
 use super::reconcile::{ExtraKeys, LeasedKeys, Plan, Policy, Preview, Summary, Writer};
@@ -48,6 +48,8 @@ pub struct RollbackArgs {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
+    message: MessageArgs,
+    #[command(flatten)]
     client: ClientArgs,
 }
 
@@ -74,11 +76,11 @@ struct OldKeys {
 /// Puts keys back as they were.
 pub async fn rollback(args: RollbackArgs) -> Result<Exit, CliError> {
     args.check()?;
-    let client = args.client.client()?;
+    let client = args.message.add_to_client(args.client.client()?);
     let filter = Rc::new(Filter::new(&args)?);
     let mut old = args.read_old_keys(&client, &filter).await?;
     let repeat = args.command(old.header.index);
-    output::print_stderr(&format!("to repeat this: {repeat}"));
+    output::print_stderr_verbatim(&format!("to repeat this: {repeat}"));
     let current = args.reader(&client, &filter, None);
     let policy = args.policy();
     let mut plan =
@@ -246,7 +248,9 @@ impl RollbackArgs {
     /// This command, with an index instead of a time.
     fn command(&self, index: u64) -> String {
         let option = |name: &str, value: &str| format!("--{name}={}", shell_quote(value));
-        let mut words = vec![format!("bitacora rollback --to {index}{}", self.client.url_option())];
+        let program = output::with_invocation_path("bitacora rollback");
+        let mut words = vec![format!("{program} --to {index}{}", self.client.url_option())];
+        words.extend(self.message.text().map(|text| option("message", text)));
         words.extend(self.range.prefix.iter().map(|prefix| option("prefix", prefix)));
         words.extend(self.range.all.then(|| "--all".to_owned()));
         words.extend(self.include.iter().map(|glob| option("include", glob.glob())));

@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 
 use super::error::CliError;
 use super::exit::Exit;
-use super::options::ClientArgs;
+use super::options::{ClientArgs, MessageArgs};
 use super::output::{self, OutputFormat, escape_and_truncate, or_dash};
 
 /// The path of all tokens.
@@ -65,6 +65,8 @@ enum TokenCommand {
         /// The name of the token
         name: TokenName,
         #[command(flatten)]
+        message: MessageArgs,
+        #[command(flatten)]
         client: ClientArgs,
     },
     /// Show the current token and its rights
@@ -83,6 +85,8 @@ struct CreateArgs {
     #[arg(long, value_name = "DURATION")]
     ttl: Option<String>,
     #[command(flatten)]
+    message: MessageArgs,
+    #[command(flatten)]
     client: ClientArgs,
 }
 
@@ -93,6 +97,8 @@ struct RenewArgs {
     /// Lifetime from now on, at most 365d [default: the lifetime that the token has got before]
     #[arg(long, value_name = "DURATION")]
     ttl: Option<String>,
+    #[command(flatten)]
+    message: MessageArgs,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -123,13 +129,14 @@ pub async fn token(args: TokenArgs) -> Result<Exit, CliError> {
             let request = Request::new(Method::GET, PATH).timeout(client.timeout);
             client.send_and_print(&request, |list: &Tokens| table(&list.tokens)).await?;
         }
-        TokenCommand::Renew(RenewArgs { name, ttl, client }) => {
+        TokenCommand::Renew(RenewArgs { name, ttl, message, client }) => {
             let request = post(&format!("{PATH}/{name}/renew"), &json!({"ttl": ttl}), &client);
-            client.send_and_print(&request, describe).await?;
+            client.send_and_print(&message.add_to(request), describe).await?;
         }
-        TokenCommand::Rotate { new: RenewArgs { name, ttl, client }, grace } => {
+        TokenCommand::Rotate { new: RenewArgs { name, ttl, message, client }, grace } => {
             let body = json!({"ttl": ttl, "grace": grace});
-            issue(&post(&format!("{PATH}/{name}/rotate"), &body, &client), &client).await?;
+            let request = post(&format!("{PATH}/{name}/rotate"), &body, &client);
+            issue(&message.add_to(request), &client).await?;
             if !client.curl && client.output == OutputFormat::Table {
                 let urls = client.url_option();
                 output::print_stderr(&format!(
@@ -137,8 +144,8 @@ pub async fn token(args: TokenArgs) -> Result<Exit, CliError> {
                 ));
             }
         }
-        TokenCommand::Revoke { name, client } => {
-            let request = Request::new(Method::DELETE, format!("{PATH}/{name}"));
+        TokenCommand::Revoke { name, message, client } => {
+            let request = message.add_to(Request::new(Method::DELETE, format!("{PATH}/{name}")));
             let request = request.with_kind(RequestKind::Token).timeout(client.timeout);
             client.send_and_print(&request, |_: &Token| format!("{name} revoked")).await?;
         }
@@ -169,7 +176,7 @@ async fn create(args: CreateArgs) -> Result<(), CliError> {
         "name": args.name.as_str(), "read": read, "write": write, "metrics": metrics,
         "admin": admin, "ttl": args.ttl,
     });
-    issue(&post(PATH, &body, &args.client), &args.client).await
+    issue(&args.message.add_to(post(PATH, &body, &args.client)), &args.client).await
 }
 
 fn post(path: &str, body: &Json, client: &ClientArgs) -> Request {
@@ -199,6 +206,12 @@ pub(super) fn describe(token: &Token) -> String {
     let Some(name) = &token.name else {
         return "these nodes need no token: everybody may do everything".to_owned();
     };
+    let deadline = token.expires_ms.map(|ms| format!(" until {}", output::format_utc(ms)));
+    format!("{name} may {}{}", describe_rights(token), deadline.unwrap_or_default())
+}
+
+/// The words that follow "may".
+pub(super) fn describe_rights(token: &Token) -> String {
     let mut rights = Vec::new();
     for (verb, prefixes) in [("read", &token.read), ("change", &token.write)] {
         if let Some(prefixes @ [_, ..]) = prefixes.as_deref() {
@@ -214,8 +227,7 @@ pub(super) fn describe(token: &Token) -> String {
     if rights.is_empty() {
         rights.push("do nothing".to_owned());
     }
-    let deadline = token.expires_ms.map(|ms| format!(" until {}", output::format_utc(ms)));
-    format!("{name} may {}{}", rights.join(", "), deadline.unwrap_or_default())
+    rights.join(", ")
 }
 
 fn row(token: &Token) -> Vec<String> {

@@ -16,8 +16,8 @@ use bitacora_os::fake::MemDisk;
 use bitacora_peer::envelope::{NodeIdentity, open, seal};
 use bitacora_state::command::txn::TxnOp;
 use bitacora_state::command::{
-    Command, NewToken, Precondition, Proposal, TokenChange, TokenExpiry, decode_proposal,
-    encode_proposal,
+    Annotation, Command, NewToken, Precondition, Proposal, TokenChange, TokenExpiry,
+    decode_proposal, encode_proposal,
 };
 use bitacora_state::{State, snapshot};
 use bitacora_types::{ClusterId, Index, Key, Position, RaftId, Rights, Term, TokenId, Value};
@@ -263,7 +263,13 @@ fn proposal(input: &mut &[u8]) -> Option<Proposal> {
             expiry: bitacora_state::command::Expiry::Never,
         },
     };
-    Some(Proposal { wall_unix_ms: 0, origin: "fuzz".parse().ok()?, principal: None, command })
+    Some(Proposal {
+        wall_unix_ms: 0,
+        origin: "fuzz".parse().ok()?,
+        principal: None,
+        annotation: Annotation::default(),
+        command,
+    })
 }
 
 /// Flips one bit, which the content selects. The result must be refused.

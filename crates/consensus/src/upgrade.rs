@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bitacora_state::StateView;
-use bitacora_state::command::{Command, Format, Proposal};
+use bitacora_state::command::{Annotation, Command, Format, Proposal};
 use bitacora_types::{NodeName, RaftId};
 use tokio::time::Instant;
 
@@ -92,6 +92,7 @@ impl Consensus {
             wall_unix_ms: context.os.clock.wall_unix_ms(),
             origin: context.name.clone(),
             principal: None,
+            annotation: Annotation::default(),
             command: Command::Upgrade { format },
         };
         self.propose(&proposal, None).await?;

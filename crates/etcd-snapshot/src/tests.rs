@@ -2,7 +2,7 @@
 
 use std::io::Cursor;
 
-use bitacora_state::command::{Command, Precondition, Proposal};
+use bitacora_state::command::{Annotation, Command, Precondition, Proposal};
 use bitacora_state::{DiscardValues, State};
 use bitacora_types::{Position, Term};
 
@@ -48,7 +48,18 @@ fn the_deletions_of_the_newest_revision_are_kept() {
     let command = Command::Delete { key, precondition: Precondition::None };
     let origin = "node1".parse().unwrap();
     let at = Position { term: Term::new(1), index: state.current().next_index() };
-    state.apply(at, Some(Proposal { wall_unix_ms: 0, origin, principal: None, command })).unwrap();
+    state
+        .apply(
+            at,
+            Some(Proposal {
+                wall_unix_ms: 0,
+                origin,
+                principal: None,
+                annotation: Annotation::default(),
+                command,
+            }),
+        )
+        .unwrap();
     let bytes = export(&state);
     let mut last = None;
     let mut database = Database::open(Cursor::new(&bytes), bytes.len() as u64).unwrap();

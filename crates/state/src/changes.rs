@@ -17,7 +17,7 @@ use std::ops::Bound::{Included, Unbounded};
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
-use bitacora_types::{Index, IndexEntry, KEY_MAX_BYTES, Key};
+use bitacora_types::{Index, IndexEntry, KEY_MAX_BYTES, Key, Message};
 use imbl::{OrdSet, Vector};
 
 use crate::command::txn::KeyRange;
@@ -71,7 +71,8 @@ impl KeyChange {
 fn estimated_bytes(item: &HistoryItem) -> u64 {
     let entries = item.as_change().into_iter().flat_map(KeyChange::entries);
     let values: usize = entries.map(IndexEntry::memory_len).sum();
-    ITEM_OVERHEAD_BYTES + (item.key().map_or(0, |key| key.as_bytes().len()) + values) as u64
+    let key = item.key().map_or(0, |key| key.as_bytes().len());
+    ITEM_OVERHEAD_BYTES + (item.header().optional_bytes() + key + values) as u64
 }
 
 /// The number of an item: how many the cluster had before it.
@@ -219,9 +220,10 @@ impl ChangeHistory {
     }
 
     /// Finishes an entry: merges the changes of each key (KC1). If there are none, the entry gets the
-    /// header and the keys that `unchanged` returns.
+    /// header and the keys that `unchanged` returns. Its first item gets the message.
     pub(super) fn finish_entry(
         &mut self,
+        mut message: Option<Message>,
         unchanged: impl FnOnce(&RecordHeader) -> (RecordHeader, BTreeSet<Key>),
     ) {
         if self.entry_changes.len() > 1 && !can_stay_unsorted(&self.entry_changes) {
@@ -240,16 +242,21 @@ impl ChangeHistory {
             let (header, keys) = unchanged(&self.entry_header);
             let (header, no_key) = (Arc::new(header), keys.is_empty().then_some(None));
             for key in keys.into_iter().map(Some).chain(no_key) {
-                self.append(HistoryItem::Unchanged(header.clone(), key));
+                self.append(HistoryItem::Unchanged(header.clone(), key), message.take());
             }
         }
-        changes.drain(..).for_each(|change| self.append(HistoryItem::Change(change)));
+        for change in changes.drain(..) {
+            self.append(HistoryItem::Change(change), message.take());
+        }
         self.evict(self.list.len() - start + EVICTION_BATCH_MAX);
         changes.shrink_to(UNSORTED_MAX);
         self.entry_changes = changes;
     }
 
-    fn append(&mut self, item: HistoryItem) {
+    fn append(&mut self, mut item: HistoryItem, message: Option<Message>) {
+        if let Some(message) = message {
+            item.set_message(message);
+        }
         let (bytes, changes_end) = (estimated_bytes(&item), self.changes_end);
         self.bytes = self.bytes.saturating_add(bytes);
         self.unflushed_bytes += bytes;

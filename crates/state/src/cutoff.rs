@@ -100,7 +100,7 @@ impl PendingCutoff {
         let cutoff = match command.without_write_id() {
             Command::Discard(cutoff) | Command::Retention(Retention { cutoff, .. }) => cutoff,
             Command::Token(change) => {
-                if let Action::Token(_, name) = token_action(state, change) {
+                if let Action::Token { name, .. } = token_action(state, change) {
                     self.changed_tokens.extend(name);
                 }
                 return;
@@ -123,11 +123,17 @@ mod tests {
 
     use super::*;
     use crate::State;
-    use crate::command::{Format, Outcome, Principal};
+    use crate::command::{Annotation, Format, Outcome, Principal};
     use crate::snapshot::{self, Form};
 
     fn proposal(command: Command) -> Proposal {
-        Proposal { wall_unix_ms: 9, origin: "a".parse().unwrap(), principal: None, command }
+        Proposal {
+            wall_unix_ms: 9,
+            origin: "a".parse().unwrap(),
+            principal: None,
+            annotation: Annotation::default(),
+            command,
+        }
     }
 
     fn apply(state: &mut State, proposal: Proposal) -> Outcome {

@@ -76,7 +76,7 @@ mod tests {
 
     use super::*;
     use crate::State;
-    use crate::command::{Command, Expiry, Precondition, Proposal};
+    use crate::command::{Annotation, Command, Expiry, Precondition, Proposal};
 
     fn put(state: &mut State, key: &Key) {
         let (expiry, precondition) = (Expiry::After { ttl_ms: 5000 }, Precondition::None);
@@ -84,7 +84,13 @@ mod tests {
             Command::Put { key: key.clone(), value: Value::from(1), precondition, expiry };
         let index = Index::next(state.current().next_index());
         let origin = "node1".parse().unwrap();
-        let proposal = Proposal { wall_unix_ms: 0, origin, principal: None, command };
+        let proposal = Proposal {
+            wall_unix_ms: 0,
+            origin,
+            principal: None,
+            annotation: Annotation::default(),
+            command,
+        };
         state.apply(Position { term: Term::new(1), index }, Some(proposal)).unwrap();
     }
 

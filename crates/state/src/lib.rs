@@ -52,7 +52,9 @@ pub use self::owner::Owner;
 pub use self::record::{
     Action, Author, EntryContent, HistoryItem, RecordHeader, RecordOutcome, Rejection, TokenAction,
 };
-pub use self::record_scan::{Detail, RecordPage, RecordPiece, RecordScan};
+pub use self::record_scan::{
+    Detail, ItemVerdict, RecordExtras, RecordPage, RecordPiece, RecordScan,
+};
 pub use self::tables::{Frontier, HistorySpan, KeyIndex, ReadError, Records, Tables};
 pub use self::times::CLOCK_SKEW_MAX_MS;
 pub use self::tokens::{DeclarationStatus, TOKENS_MAX, Token};
@@ -126,7 +128,7 @@ impl State {
             }
             EntryContent::Event { wall_unix_ms, action } => {
                 let header = RecordHeader::of_cluster(at, wall_unix_ms, action);
-                self.current.changes.finish_entry(|_| (header, BTreeSet::new()));
+                self.current.changes.finish_entry(None, |_| (header, BTreeSet::new()));
                 Ok(Outcome::Noop)
             }
         }
@@ -144,7 +146,10 @@ impl State {
             None => self.execute(source, command)?,
         };
         let changes = &mut self.current.changes;
-        changes.finish_entry(|it| (it.with_outcome(command, &outcome), command.written_keys()));
+        let message = proposal.annotation.message.clone();
+        changes.finish_entry(message, |it| {
+            (it.with_outcome(command, &outcome), command.written_keys())
+        });
         Ok(outcome)
     }
 

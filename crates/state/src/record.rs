@@ -2,7 +2,7 @@
 //! (`docs/adr/0040-one-record-for-each-entry.md`).
 //!
 //! The history stores a record as consecutive [`HistoryItem`]s, at least one. Each of them has the
-//! header, so an item that is found by its key needs no second read.
+//! header, so an item that is found by its key needs no second read. Only the message is stored once.
 
 mod codec;
 
@@ -10,13 +10,15 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bitacora_types::{
-    Index, IndexEntry, Key, NodeName, Position, PrincipalName, Term, ValidationError, WriteId,
-    names,
+    Index, IndexEntry, Key, Message, NodeName, Position, PrincipalName, Rights, Term,
+    ValidationError, WriteId, names,
 };
 
 use crate::changes::KeyChange;
 use crate::command::txn::{KeyRange, Txn, TxnKind, TxnOp, TxnResult};
-use crate::command::{Command, Format, HistoryLimit, Outcome, Proposal, TokenChange, TokenOutcome};
+use crate::command::{
+    Command, Format, HistoryLimit, NewToken, Outcome, Proposal, TokenChange, TokenOutcome,
+};
 use crate::kv::StateView;
 
 /// What all items of a record have in common. It is the same on every node.
@@ -30,6 +32,8 @@ pub struct RecordHeader {
     pub outcome: RecordOutcome,
     /// The id that the client gave to the write.
     pub write_id: Option<WriteId>,
+    /// Only in the first item of a record. See [`crate::RecordPage::extras`].
+    pub message: Option<Message>,
 }
 
 /// Who has requested an entry.
@@ -86,8 +90,14 @@ pub enum Action {
     Cancel,
     /// Allows commands of this format.
     Upgrade(Format),
-    /// Changes the token with this name. An unknown token has none.
-    Token(TokenAction, Option<PrincipalName>),
+    /// Changes a token.
+    Token {
+        action: TokenAction,
+        /// An unknown token has none.
+        name: Option<PrincipalName>,
+        /// Only from [`Format::ANNOTATIONS`] on.
+        rights: Option<Arc<Rights>>,
+    },
     /// The first entry of this leader.
     Leader(Option<NodeName>),
     /// Changes the members.
@@ -164,6 +174,12 @@ impl<E> HistoryItem<E> {
         self.key().is_some_and(|key| keys.contains(key))
     }
 
+    /// Gives this item a header of its own, with the message of its record.
+    pub(crate) fn set_message(&mut self, message: Message) {
+        let (Self::Change(KeyChange { header, .. }) | Self::Unchanged(header, _)) = self;
+        Arc::make_mut(header).message = Some(message);
+    }
+
     pub fn as_change(&self) -> Option<&KeyChange<E>> {
         if let Self::Change(change) = self { Some(change) } else { None }
     }
@@ -177,7 +193,8 @@ impl HistoryItem {
     /// Its memory if it shares nothing, without large values.
     pub fn memory_len(&self) -> usize {
         let unchanged = || size_of::<Self>() + self.key().map_or(0, |key| key.as_bytes().len());
-        size_of::<RecordHeader>() + self.as_change().map_or_else(unchanged, KeyChange::memory_len)
+        let header = size_of::<RecordHeader>() + self.header().optional_bytes();
+        header + self.as_change().map_or_else(unchanged, KeyChange::memory_len)
     }
 }
 
@@ -218,20 +235,29 @@ impl Default for RecordHeader {
 impl RecordHeader {
     pub(crate) const fn of_cluster(position: Position, wall_unix_ms: u64, action: Action) -> Self {
         let (author, outcome) = (Author::Cluster, RecordOutcome::Applied);
-        Self { position, wall_unix_ms, author, action, outcome, write_id: None }
+        Self { position, wall_unix_ms, author, action, outcome, write_id: None, message: None }
     }
 
-    /// The header that a proposal has if it takes effect on `state`.
+    /// The memory of its message and its rights.
+    pub(crate) fn optional_bytes(&self) -> usize {
+        let message = self.message.as_ref().map_or(0, |message| message.as_str().len());
+        let Action::Token { rights: Some(rights), .. } = &self.action else { return message };
+        let prefixes = rights.read.iter().chain(&rights.write);
+        message + prefixes.map(|prefix| size_of_val(prefix) + prefix.len()).sum::<usize>()
+    }
+
+    /// The header that a proposal has if it takes effect on `state`, without its message.
     pub(crate) fn of_proposal(state: &StateView, position: Position, proposal: &Proposal) -> Self {
         let action = action(state, &proposal.command);
-        let author = match (&proposal.principal, &action) {
-            (Some(principal), _) => Author::Client(principal.name.clone()),
+        let principal = proposal.principal.as_ref().map(|principal| &principal.name);
+        let author = match (principal.or(proposal.annotation.author.as_ref()), &action) {
+            (Some(name), _) => Author::Client(name.clone()),
             (
                 None,
                 Action::Expiry
                 | Action::Upgrade(_)
                 | Action::Retention { .. }
-                | Action::Token(TokenAction::Expire | TokenAction::Declare, _),
+                | Action::Token { action: TokenAction::Expire | TokenAction::Declare, .. },
             ) => Author::Cluster,
             (None, _) => Author::Anonymous,
         };
@@ -311,19 +337,24 @@ fn txn_action(txn: &Txn) -> Action {
 }
 
 pub(crate) fn token_action(state: &StateView, change: &TokenChange) -> Action {
-    let name = |id| state.token(id).map(|token| token.name.clone());
+    let record = |action, name: Option<&PrincipalName>, rights: Option<&Rights>| {
+        let rights = if state.format() >= Format::ANNOTATIONS { rights } else { None };
+        Action::Token { action, name: name.cloned(), rights: rights.cloned().map(Arc::new) }
+    };
+    let of_new = |action, new: &NewToken| record(action, Some(&new.name), Some(&new.rights));
+    let of_id = |action, id| {
+        let token = state.token(id);
+        record(action, token.map(|token| &token.name), token.map(|token| &token.rights))
+    };
     match change {
-        TokenChange::Create(new) => Action::Token(TokenAction::Create, Some(new.name.clone())),
-        TokenChange::Renew { id, .. } => Action::Token(TokenAction::Renew, name(*id)),
-        TokenChange::Rotate { new, .. } => {
-            Action::Token(TokenAction::Rotate, Some(new.name.clone()))
-        }
+        TokenChange::Create(new) => of_new(TokenAction::Create, new),
+        TokenChange::Renew { id, .. } => of_id(TokenAction::Renew, *id),
+        TokenChange::Rotate { new, .. } => of_new(TokenAction::Rotate, new),
         TokenChange::Revoke { name } => {
-            Action::Token(TokenAction::Revoke, Some(name.clone().into()))
+            let rights = state.newest_token(name).map(|(_, token)| &token.rights);
+            record(TokenAction::Revoke, Some(&name.clone().into()), rights)
         }
-        TokenChange::Declare { new, .. } => {
-            Action::Token(TokenAction::Declare, Some(new.name.clone()))
-        }
-        TokenChange::Expire { id, .. } => Action::Token(TokenAction::Expire, name(*id)),
+        TokenChange::Declare { new, .. } => of_new(TokenAction::Declare, new),
+        TokenChange::Expire { id, .. } => of_id(TokenAction::Expire, *id),
     }
 }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use bitacora_types::Index;
+use bitacora_types::{Index, Message};
 use itertools::{Either, Itertools};
 
 use crate::changes::{KeyChange, Sequence};
@@ -58,13 +58,33 @@ pub struct RecordScan {
 pub struct RecordPage {
     /// In the order of the scan. Those of one record are in the order of their entry.
     pub items: Vec<HistoryItem>,
-    /// For [`Detail::Summary`]: how many more items a record has.
-    pub omitted: BTreeMap<Index, u64>,
+    /// Of the records that have any.
+    pub extras: BTreeMap<Index, RecordExtras>,
     /// For [`Detail::Bounded`]: the last record of the page, if it is too large for `items`. Read it
     /// with [`StateView::record_piece`].
     pub large: Option<Index>,
     /// The applied entries that were not scanned. If it is empty, it is where the scan has ended.
     pub rest: Range<Index>,
+}
+
+/// What the items of a page do not tell about their record.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RecordExtras {
+    pub message: Option<Message>,
+    /// For [`Detail::Summary`]: how many more items were selected.
+    pub omitted: u64,
+    /// How many items were only [counted](ItemVerdict::Count).
+    pub other_keys: u64,
+}
+
+/// What a page does with an item.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ItemVerdict {
+    /// It is counted instead if it is not among the keys of the scan.
+    Select,
+    /// It is counted if another item of its record is selected.
+    Count,
+    Ignore,
 }
 
 /// Consecutive items of one record, without those that were filtered out. It may be empty.
@@ -81,44 +101,78 @@ pub(crate) type Part<'a> = (Range<Index>, Option<&'a HistorySpan>);
 #[derive(Default)]
 struct Progress {
     items: Vec<HistoryItem>,
-    omitted: BTreeMap<Index, u64>,
+    extras: BTreeMap<Index, RecordExtras>,
     large: Option<Index>,
     records: usize,
     bytes: usize,
     cost: usize,
-    /// The position of the last record in `items`, and the memory of its items.
-    record_start: usize,
-    record_bytes: usize,
+    record: RecordProgress,
+}
+
+/// Of the record that is being scanned.
+#[derive(Default)]
+struct RecordProgress {
+    /// How many of its items the page has, at its end.
+    len: usize,
+    memory_bytes: usize,
+    extras: RecordExtras,
 }
 
 impl Progress {
     fn is_full(&self, scan: &RecordScan) -> bool {
-        self.records >= scan.limit || self.bytes >= PAGE_MAX_BYTES || self.cost >= COST_MAX
+        self.records >= scan.limit
+            || self.bytes >= PAGE_MAX_BYTES
+            || self.cost >= COST_MAX
+            || self.large.is_some()
+    }
+
+    fn add(&mut self, scan: &RecordScan, item: Cow<'_, HistoryItem>, verdict: ItemVerdict) {
+        if let Some(message) = &item.header().message {
+            self.record.extras.message = Some(message.clone());
+        }
+        match verdict {
+            ItemVerdict::Select if scan.keys.as_ref().is_none_or(|keys| item.is_within(keys)) => {
+                self.push(scan, item);
+            }
+            ItemVerdict::Select | ItemVerdict::Count => self.record.extras.other_keys += 1,
+            ItemVerdict::Ignore => {}
+        }
     }
 
     fn push(&mut self, scan: &RecordScan, item: Cow<'_, HistoryItem>) {
-        let index = item.index();
-        if self.items.last().map(HistoryItem::index) != Some(index) {
-            self.records += 1;
-            self.record_start = self.items.len();
-            self.record_bytes = 0;
-        }
+        let record_start = self.items.len() - self.record.len;
         self.bytes += ITEM_BYTES + item.content_bytes();
-        self.record_bytes += item.memory_len();
+        self.record.memory_bytes += item.memory_len();
         match scan.detail {
-            Detail::Bounded if self.record_bytes > LARGE_RECORD_BYTES => {
-                self.items.truncate(self.record_start);
-                self.large = Some(index);
+            Detail::Bounded if self.record.memory_bytes > LARGE_RECORD_BYTES => {
+                self.items.truncate(record_start);
+                self.record.len = 0;
+                self.large = Some(item.index());
             }
-            Detail::Summary if self.items.len() - self.record_start == SUMMARY_ITEMS => {
-                *self.omitted.entry(index).or_default() += 1;
+            Detail::Summary if self.record.len == SUMMARY_ITEMS => {
+                self.record.extras.omitted += 1;
                 // A reverse scan meets the first items last.
                 if scan.is_reverse {
-                    self.items.remove(self.record_start);
+                    self.items.remove(record_start);
                     self.items.push(item.into_owned());
                 }
             }
-            _ => self.items.push(item.into_owned()),
+            _ => {
+                self.record.len += 1;
+                self.items.push(item.into_owned());
+            }
+        }
+    }
+
+    fn finish_record(&mut self, index: Index) {
+        let RecordProgress { memory_bytes, extras, .. } = std::mem::take(&mut self.record);
+        if memory_bytes == 0 {
+            return;
+        }
+        self.records += 1;
+        if extras != RecordExtras::default() {
+            self.bytes += extras.message.as_ref().map_or(0, |message| message.as_str().len());
+            self.extras.insert(index, extras);
         }
     }
 }
@@ -133,13 +187,24 @@ impl StateView {
         scan: &RecordScan,
         mut is_wanted: impl FnMut(&HistoryItem) -> bool,
     ) -> Result<RecordPage, ReadError> {
+        self.select_records(scan, |item| {
+            if is_wanted(item) { ItemVerdict::Select } else { ItemVerdict::Ignore }
+        })
+    }
+
+    /// Like [`Self::records`], for a reader that also counts items.
+    pub fn select_records(
+        &self,
+        scan: &RecordScan,
+        mut judge: impl FnMut(&HistoryItem) -> ItemVerdict,
+    ) -> Result<RecordPage, ReadError> {
         self.check_records_retained(scan.indexes.start)?;
         let start = scan.indexes.start;
         let end = scan.indexes.end.min(self.next_index()).max(start);
         let mut progress = Progress::default();
         let mut next = None;
         for part in directed(self.parts(start..end), scan.is_reverse) {
-            next = self.scan_part(scan, part, &mut is_wanted, &mut progress)?;
+            next = self.scan_part(scan, part, &mut judge, &mut progress)?;
             if next.is_some() {
                 break;
             }
@@ -154,7 +219,7 @@ impl StateView {
         } else {
             next.unwrap_or(end)..end
         };
-        Ok(RecordPage { items, omitted: progress.omitted, large: progress.large, rest })
+        Ok(RecordPage { items, extras: progress.extras, large: progress.large, rest })
     }
 
     /// A piece of the applied record `index`, with the items that `is_wanted` accepts. `from` is the
@@ -234,7 +299,7 @@ impl StateView {
         &self,
         scan: &RecordScan,
         (indexes, span): Part<'_>,
-        is_wanted: &mut impl FnMut(&HistoryItem) -> bool,
+        judge: &mut impl FnMut(&HistoryItem) -> ItemVerdict,
         progress: &mut Progress,
     ) -> Result<Option<Index>, ReadError> {
         if progress.is_full(scan) {
@@ -248,18 +313,19 @@ impl StateView {
             |stored| Either::Left(stored.map_ok(Cow::Owned)),
         );
         let (table_cost, item_cost) = span.map_or((0, 1), |_| (TABLE_COST, STORED_ITEM_COST));
-        let mut last = None;
-        for item in items {
+        let mut items = items.peekable();
+        while let Some(item) = items.next() {
             let item = item?;
-            if last.replace(item.index()) != Some(item.index()) && progress.is_full(scan) {
-                return Ok(Some(item.index()));
-            }
+            let index = item.index();
             progress.cost += item_cost;
-            if scan.keys.as_ref().is_none_or(|keys| item.is_within(keys)) && is_wanted(&item) {
-                progress.push(scan, item);
-            }
-            if let Some(large) = progress.large {
-                return Ok(Some(large));
+            let verdict = judge(&item);
+            progress.add(scan, item, verdict);
+            let next = items.peek().and_then(|next| next.as_ref().ok()).map(|next| next.index());
+            if next != Some(index) {
+                progress.finish_record(index);
+                if next.is_some() && progress.is_full(scan) {
+                    return Ok(next);
+                }
             }
         }
         progress.cost += table_cost;
@@ -280,7 +346,7 @@ mod tests {
 
     use super::*;
     use crate::State;
-    use crate::command::{Command, Proposal};
+    use crate::command::{Annotation, Command, Proposal};
 
     /// A small record, a large one and a small one.
     fn view() -> StateView {
@@ -289,7 +355,13 @@ mod tests {
             let pair = |number| (Key::new(format!("{number:02}")).unwrap(), Value::from(1));
             let command = Command::put_all((0..keys).map(pair).collect());
             let origin = "a".parse().unwrap();
-            let proposal = Proposal { wall_unix_ms: 1, origin, principal: None, command };
+            let proposal = Proposal {
+                wall_unix_ms: 1,
+                origin,
+                principal: None,
+                annotation: Annotation::default(),
+                command,
+            };
             let at = Position { term: Term::new(1), index: Index::new(index) };
             state.apply(at, Some(proposal)).unwrap();
         }
@@ -332,7 +404,7 @@ mod tests {
         for is_reverse in [false, true] {
             let summary = page(&view, 1..2, is_reverse, Detail::Summary);
             assert_eq!(summary.items, whole[..SUMMARY_ITEMS]);
-            assert_eq!(summary.omitted, [(Index::new(1), 25)].into());
+            assert_eq!(summary.extras[&Index::new(1)].omitted, 25);
         }
     }
 }

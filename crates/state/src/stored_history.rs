@@ -29,13 +29,12 @@ impl<'a> StoredHistory<'a> {
         self.0.items(sequence).next().unwrap_or(Err(ReadError::Damaged(None)))
     }
 
-    /// The first item of a table for which `is_before` is false.
+    /// The first of some items for which `is_before` is false.
     fn partition_point(
         self,
-        span: &HistorySpan,
+        mut rest: Range<Sequence>,
         is_before: impl Fn(&HistoryItem) -> bool,
     ) -> Result<Sequence, ReadError> {
-        let mut rest = span.sequences.clone();
         while !rest.is_empty() {
             let middle = rest.start.midpoint(rest.end);
             rest = if is_before(&self.get(middle)?) {
@@ -54,7 +53,7 @@ impl<'a> StoredHistory<'a> {
         } else if index >= span.indexes.end {
             Ok(span.sequences.end)
         } else {
-            self.partition_point(span, |item| item.index() < index)
+            self.partition_point(span.sequences.clone(), |item| item.index() < index)
         }
     }
 
@@ -108,8 +107,8 @@ impl<'a> StoredHistory<'a> {
         })
     }
 
-    /// The items of some entries of a table, in the direction of `scan`: only those of its keys if
-    /// they are few, or else all.
+    /// The items of some entries of a table, in the direction of `scan`: only the records with its
+    /// keys if they are few, or else all.
     pub(crate) fn scan(
         self,
         span: &HistorySpan,
@@ -121,16 +120,51 @@ impl<'a> StoredHistory<'a> {
         if let Some(keys) = scan.keys.as_ref().filter(|_| start < end)
             && let Some(found) = self.lookup(&both, &(start..end), keys)?
         {
-            let found = directed(found.into_iter(), scan.is_reverse);
-            return Ok(Box::new(found.map(move |sequence| self.get(sequence))));
+            let mut last = 0..0;
+            let records = directed(found.into_iter(), scan.is_reverse).filter_map(move |found| {
+                let record = (!last.contains(&found)).then(|| self.record_of(found, start..end))?;
+                Some(record.inspect(|record| last = record.clone()))
+            });
+            let is_reverse = scan.is_reverse;
+            let items = records.map_ok(move |record| self.read(record, is_reverse));
+            return Ok(Box::new(items.flatten_ok().map(Result::flatten)));
         }
-        let read = move |from| self.0.items(from).zip(from..end).map(|(item, _)| item);
-        if !scan.is_reverse {
-            return Ok(Box::new(read(start)));
+        Ok(self.read(start..end, scan.is_reverse))
+    }
+
+    fn read(
+        self,
+        Range { start, end }: Range<Sequence>,
+        is_reverse: bool,
+    ) -> Records<'a, HistoryItem> {
+        let read = move |from| (from..end).zip(self.0.items(from)).map(|(_, item)| item);
+        if !is_reverse {
+            return Box::new(read(start));
         }
         let windows = (start..end).step_by(WINDOW_ITEMS).collect_vec().into_iter().rev();
         let reversed = move |from| read(from).take(WINDOW_ITEMS).collect_vec().into_iter().rev();
-        Ok(Box::new(windows.flat_map(reversed)))
+        Box::new(windows.flat_map(reversed))
+    }
+
+    /// The items of the record that has this one. `bounds` has all of them.
+    fn record_of(
+        self,
+        sequence: Sequence,
+        bounds: Range<Sequence>,
+    ) -> Result<Range<Sequence>, ReadError> {
+        let index = self.get(sequence)?.index();
+        let is_part = |other| {
+            Ok::<_, ReadError>(bounds.contains(&other) && self.get(other)?.index() == index)
+        };
+        let mut record = sequence..sequence + 1;
+        // Most records have one item, and need no search.
+        if sequence.checked_sub(1).map_or(Ok(false), is_part)? {
+            record.start = self.partition_point(bounds.start..sequence, |it| it.index() < index)?;
+        }
+        if is_part(record.end)? {
+            record.end = self.partition_point(record.end..bounds.end, |it| it.index() == index)?;
+        }
+        Ok(record)
     }
 
     /// The changes of a key in one table that are before the entry `end`, the newest first.

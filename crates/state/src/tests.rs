@@ -19,8 +19,8 @@ use crate::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnOp, TxnOpResult, TxnResult,
 };
 use crate::command::{
-    Denied, Format, NewToken, Principal, TokenChange, TokenExpiry, TokenOutcome, UnsupportedFormat,
-    decode_proposal, encode_proposal,
+    Annotation, Denied, Format, NewToken, Principal, TokenChange, TokenExpiry, TokenOutcome,
+    UnsupportedFormat, decode_proposal, encode_proposal,
 };
 use crate::snapshot::{Form, encoded_len, in_turn};
 
@@ -37,7 +37,13 @@ fn at(index: u64) -> Position {
 }
 
 fn proposal(command: Command) -> Proposal {
-    Proposal { wall_unix_ms: 0, origin: "node1".parse().unwrap(), principal: None, command }
+    Proposal {
+        wall_unix_ms: 0,
+        origin: "node1".parse().unwrap(),
+        principal: None,
+        annotation: Annotation::default(),
+        command,
+    }
 }
 
 fn put(name: &str, text: &str, precondition: Precondition) -> Option<Proposal> {

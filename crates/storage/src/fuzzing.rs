@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bitacora_os::Os;
 use bitacora_os::fake::MemDisk;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_state::command::{Command, Proposal};
+use bitacora_state::command::{Annotation, Command, Proposal};
 use bitacora_state::{Load, State};
 use bitacora_types::{Index, Key, Position, Term, Value};
 use bytes::Bytes;
@@ -31,6 +31,7 @@ fn sample() -> (Os, Storage) {
             wall_unix_ms: index,
             origin: "a".parse().unwrap(),
             principal: None,
+            annotation: Annotation::default(),
             command,
         };
         state

@@ -9,9 +9,9 @@ use std::time::Duration;
 use bitacora_os::fake::{ManualClock, MemDisk, TearPolicy};
 use bitacora_os::{Os, disk};
 use bitacora_state::command::txn::{Condition, KeyRange, Operand, Relation, Txn, TxnOp};
-use bitacora_state::command::{Command, Expiry, Outcome, Precondition, Proposal};
+use bitacora_state::command::{Annotation, Command, Expiry, Outcome, Precondition, Proposal};
 use bitacora_state::{
-    Detail, HistoryItem, KeyChange, Load, ReadError, RecordScan, State, StateView, borrowed,
+    Detail, KeyChange, Load, ReadError, RecordPage, RecordScan, State, StateView, borrowed,
 };
 use bitacora_types::{Index, Key, KeyEntry, Position, Term, Value};
 use bytes::Bytes;
@@ -81,10 +81,12 @@ impl Model {
     fn new(commands: impl IntoIterator<Item = Command>) -> Self {
         let mut state = State::new();
         let apply = |(index, command)| {
+            let message = (index % 3 == 0).then(|| format!("entry {index}").parse().unwrap());
             let proposal = Proposal {
                 wall_unix_ms: index as u64,
                 origin: "a".parse().unwrap(),
                 principal: None,
+                annotation: Annotation { author: None, message },
                 command,
             };
             (proposal.clone(), state.apply(at(index), Some(proposal)).unwrap(), state.view())
@@ -98,14 +100,15 @@ impl Model {
     }
 }
 
-fn all_records(view: &StateView, mut scan: RecordScan) -> Result<Vec<HistoryItem>, ReadError> {
-    let mut items = Vec::new();
+fn all_records(view: &StateView, mut scan: RecordScan) -> Result<RecordPage, ReadError> {
+    let mut all = RecordPage::default();
     while !scan.indexes.is_empty() {
         let page = view.records(&scan, |_| true)?;
-        items.extend(page.items);
+        all.items.extend(page.items);
+        all.extras.extend(page.extras);
         scan.indexes = page.rest;
     }
-    Ok(items)
+    Ok(all)
 }
 
 fn all_changes(

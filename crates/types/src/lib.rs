@@ -4,6 +4,7 @@
 //! where it enters the program.
 
 mod key;
+mod message;
 mod token;
 mod value;
 
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::key::Key;
+pub use self::message::Message;
 pub use self::token::{PREFIXES_MAX, Prefix, PrincipalName, Right, Rights, TokenId, TokenName};
 pub use self::value::{Content, IndexEntry, KeyEntry, KeyMetadata, Value, ValueRef};
 
@@ -130,6 +132,8 @@ pub enum ValidationError {
          not only dots; found {0:?}"
     )]
     WriteId(String),
+    #[error("a message is one line of text, of 1 to {} bytes in UTF-8", Message::MAX_BYTES)]
+    Message,
     #[error("a cluster id has 32 hexadecimal digits; found {0:?}")]
     ClusterId(String),
     #[error("{0:?} is not a node URL like http://host:port: {1}")]

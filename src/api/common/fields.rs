@@ -3,8 +3,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora_api::Item;
-use bitacora_types::{Key, KeyEntry, KeyMetadata, Value};
+use bitacora_api::{Item, Token, TokenPrefix};
+use bitacora_types::{Key, KeyEntry, KeyMetadata, Prefix, Rights, Value};
 use serde::Serialize;
 
 /// A cursor that begins with this text continues with a key in base64.
@@ -65,4 +65,25 @@ pub(crate) fn page_cursor(key: &Key) -> String {
 /// Serializes a response. This cannot fail, because all keys of maps are strings.
 pub(crate) fn to_json(response: &impl Serialize) -> String {
     serde_json::to_string(response).unwrap_or_default()
+}
+
+/// A token with these rights.
+pub(crate) fn token_json(name: &str, rights: &Rights, expires_unix_ms: Option<u64>) -> Token {
+    let prefixes = |prefixes: &[Prefix]| Some(prefixes.iter().map(prefix_json).collect());
+    Token {
+        name: Some(name.to_owned()),
+        read: prefixes(&rights.read),
+        write: prefixes(&rights.write),
+        metrics: Some(rights.metrics),
+        admin: rights.admin,
+        expires_ms: expires_unix_ms,
+        created_index: None,
+    }
+}
+
+fn prefix_json(prefix: &Prefix) -> TokenPrefix {
+    match std::str::from_utf8(prefix) {
+        Ok(text) => TokenPrefix::Text(text.to_owned()),
+        Err(_) => TokenPrefix::Bytes { base64: BASE64.encode(prefix) },
+    }
 }

@@ -22,7 +22,7 @@ use super::budget::request_budget;
 use super::error::{ApiError, SendError};
 use super::headers::{
     ADDRESSEE, ERROR_CODE, FORWARDED_BY, FORWARDED_CLASS, FORWARDED_FOR, GRPC_DETAILS,
-    GRPC_MESSAGE, GRPC_STATUS, TRACEPARENT,
+    GRPC_MESSAGE, GRPC_STATUS, MESSAGE, TRACEPARENT,
 };
 use super::paths::LOCKS_PREFIX;
 use super::request_trace::trace_context;
@@ -40,8 +40,8 @@ const LOST_CHANGE_ADVICE: &str =
     "Look at GET /v1/cluster or GET /v1/tokens to see whether the change was made";
 
 /// Headers of a client's request that the leader needs.
-const FORWARDED_REQUEST_HEADERS: [HeaderName; 3] =
-    [header::ACCEPT, header::AUTHORIZATION, header::CONTENT_TYPE];
+const FORWARDED_REQUEST_HEADERS: [HeaderName; 4] =
+    [header::ACCEPT, header::AUTHORIZATION, header::CONTENT_TYPE, MESSAGE];
 
 /// Headers of the leader's response that the client needs, besides those of bitacora.
 const FORWARDED_RESPONSE_HEADERS: [HeaderName; 5] =

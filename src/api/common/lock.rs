@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use axum::http::request::Parts;
 use bitacora_admission::{Budget, Class, Exhausted, Permit};
-use bitacora_state::command::{Command, Principal};
+use bitacora_state::command::{Annotation, Command, Principal};
 use bitacora_types::TokenId;
 use tokio::time::Instant;
 
+use super::annotation::author_only;
+use super::auth::access::Access;
 use super::error::ApiError;
 use super::route::{Retry, Routing};
 use super::write;
@@ -33,19 +36,39 @@ pub(crate) fn cleanup_deadline(app: &App) -> Instant {
     Instant::now() + if is_stopping { SHUTDOWN_GRACE } else { app.config.limits.request_timeout }
 }
 
-/// Proposes an idempotent command that removes a waiter. The command has the name of `waiter` as its
-/// author, but needs none of its rights: its token may have expired.
+/// The client for which a node removes a waiter. It is the author of these commands, which need none
+/// of its rights: its token may have expired.
+#[derive(Clone)]
+pub(crate) struct CleanupAuthor {
+    principal: Option<Principal>,
+    annotation: Annotation,
+}
+
+impl CleanupAuthor {
+    pub(crate) fn new(access: &Access, head: &Parts) -> Self {
+        let principal = access.principal().map(|it| Principal { token: TokenId::ADMIN, ..it });
+        Self { principal, annotation: author_only(head) }
+    }
+}
+
+/// Proposes an idempotent command that removes a waiter.
 pub(crate) async fn propose_cleanup(
     app: &App,
     budget: &Budget,
     command: &Command,
-    waiter: Option<Principal>,
+    CleanupAuthor { principal, annotation }: CleanupAuthor,
     deadline: Instant,
 ) -> Result<Receipt, ApiError> {
     let budget = budget.with_class(Class::Critical);
-    let principal = waiter.map(|waiter| Principal { token: TokenId::ADMIN, ..waiter });
-    let options =
-        WriteOptions { budget, principal, acks: None, durable_on: None, trace: None, deadline };
+    let options = WriteOptions {
+        budget,
+        principal,
+        annotation,
+        acks: None,
+        durable_on: None,
+        trace: None,
+        deadline,
+    };
     let routing =
         Routing { retry: Retry::Idempotent, ..Routing::new(deadline, &options.budget, 0) };
     write::propose(app, command, &options, &routing).await

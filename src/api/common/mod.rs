@@ -1,5 +1,6 @@
 //! What the HTTP API and etcd's API share: state, errors, parsing, and the paths to the store.
 
+pub(crate) mod annotation;
 pub(crate) mod app;
 pub(crate) mod auth;
 pub(crate) mod body;

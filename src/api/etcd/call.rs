@@ -23,6 +23,7 @@ use super::reply::Reply;
 use super::status::Status;
 use super::translate::range::to_i64;
 use crate::api::App;
+use crate::api::common::annotation::annotation;
 use crate::api::common::auth::access::Access;
 use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
@@ -58,7 +59,7 @@ pub(super) struct Call {
     pub encoding: Encoding,
     /// The encoded request. A call that only the leader serves is forwarded with these fields.
     pub body: Bytes,
-    head: Arc<Parts>,
+    pub head: Arc<Parts>,
 }
 
 impl Call {
@@ -199,6 +200,7 @@ impl Call {
         let options = WriteOptions {
             budget,
             principal,
+            annotation: annotation(&self.head)?,
             acks: None,
             durable_on: None,
             trace: *trace,

@@ -32,10 +32,11 @@ use super::status::Status;
 use super::translate::locks::dequeue_command;
 use super::translate::range;
 use super::{kv, leases};
+use crate::api::common::annotation::annotation;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{MAX_STALENESS_DEFAULT, wait_until_stale};
 use crate::api::common::lock::{
-    acquire_waiter_permit, cleanup_deadline, propose_cleanup, retry_cleanup,
+    CleanupAuthor, acquire_waiter_permit, cleanup_deadline, propose_cleanup, retry_cleanup,
 };
 use crate::api::common::route::{Retry, Routing};
 use crate::api::common::write;
@@ -146,12 +147,13 @@ impl<'a> Waiter<'a> {
     }
 
     async fn enqueue(&self, put: Command) -> Result<Receipt, ApiError> {
-        let Call { app, budget, access, trace, .. } = self.call;
+        let Call { app, budget, access, head, trace, .. } = self.call;
         let (principal, deadline) =
             (access.principal(), Instant::now() + app.config.limits.request_timeout);
         let options = WriteOptions {
             budget: budget.clone(),
             principal,
+            annotation: annotation(head)?,
             acks: None,
             durable_on: None,
             trace: *trace,
@@ -213,13 +215,14 @@ impl<'a> Waiter<'a> {
     /// Takes the key out of the queue. `put` is `None` if its outcome is unknown. Returns the
     /// outcome of the call: unknown if the key stays for an earlier call.
     async fn dequeue(&self, put: Option<&Receipt>) -> Result<WriteOutcome, ApiError> {
-        let Call { app, budget, access, .. } = self.call;
+        let Call { app, budget, access, head, .. } = self.call;
         let deadline = cleanup_deadline(app);
         let Receipt { position, outcome, .. } = if let Some(put) = put {
             put.clone()
         } else {
             let cancel = Command::Cancel { id: self.write_id.clone() };
-            propose_cleanup(app, budget, &cancel, access.principal(), deadline).await?
+            propose_cleanup(app, budget, &cancel, CleanupAuthor::new(access, head), deadline)
+                .await?
         };
         let Outcome::Put { previous } = outcome else { return Ok(WriteOutcome::NotApplied) };
         let (set_at, mut seen) = (position.index, position.index);
@@ -238,7 +241,7 @@ impl<'a> Waiter<'a> {
                 ahead = queue.into_iter().next();
             }
             let leave = dequeue_command(&self.key, set_at, ahead.as_ref());
-            seen = propose_cleanup(app, budget, &leave, access.principal(), deadline)
+            seen = propose_cleanup(app, budget, &leave, CleanupAuthor::new(access, head), deadline)
                 .await?
                 .position
                 .index;

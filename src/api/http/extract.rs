@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use super::params::{self, Param, Params};
 use super::response::Written;
 use crate::api::App;
+use crate::api::common::annotation::annotation;
 use crate::api::common::auth::access::{Access, RequestedKeys};
 use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
@@ -71,6 +72,7 @@ impl Context {
         Ok(WriteOptions {
             budget: self.budget.clone(),
             principal: self.access.principal(),
+            annotation: annotation(&self.head)?,
             acks: self.params.acks()?,
             durable_on: None,
             trace: trace_context(&self.head),

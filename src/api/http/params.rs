@@ -84,6 +84,12 @@ pub(crate) const IDEMPOTENCY_KEY: Param = Param::new(
     ParamKind::Text("WriteId", None),
     "The client's id of this write. The same request with the same id is applied only once.",
 );
+/// `Bitacora-Message`.
+pub(crate) const MESSAGE: Param = Param::new(
+    "Bitacora-Message",
+    ParamKind::Text("Text", None),
+    "The reason for this write, which its record shows: one line of at most 255 bytes in UTF-8.",
+);
 /// `traceparent`.
 pub(crate) const TRACEPARENT: Param = Param::new(
     "traceparent",
@@ -94,6 +100,7 @@ pub(crate) const TRACEPARENT: Param = Param::new(
 pub(crate) const KEY_WRITE_HEADERS: &[Param] = &[
     PREFER,
     IDEMPOTENCY_KEY,
+    MESSAGE,
     Param::new(
         "If-Match",
         ParamKind::Text("ETag", None),

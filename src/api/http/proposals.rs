@@ -58,15 +58,22 @@ async fn propose(
     trace: Option<TraceContext>,
     (budget, deadline): (&Budget, Instant),
 ) -> Result<Receipt, ApiError> {
-    let Proposal { command, principal, .. } =
+    let Proposal { command, principal, annotation, .. } =
         decode_proposal(&write.proposal).map_err(|_| malformed())?;
     // Only a leader makes these.
     if matches!(command, Command::Upgrade { .. } | Command::Token(_)) {
         return Err(malformed());
     }
     let (acks, durable_on) = (write.acks.map(Into::into), write.durable_on.map(RaftId::new));
-    let options =
-        WriteOptions { budget: budget.clone(), principal, acks, durable_on, trace, deadline };
+    let options = WriteOptions {
+        budget: budget.clone(),
+        principal,
+        annotation,
+        acks,
+        durable_on,
+        trace,
+        deadline,
+    };
     let routing = Routing { is_forwarded: true, ..Routing::new(deadline, budget, 0) };
     write::propose(app, &command, &options, &routing).await
 }

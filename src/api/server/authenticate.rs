@@ -15,10 +15,11 @@ use bitacora_types::PrincipalName;
 
 use super::admit::forwarded_tenant;
 use crate::api::App;
+use crate::api::common::annotation::OptionalToken;
 use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::auth::audit;
 use crate::api::common::auth::bearer::{
-    find_admin_key, parse_authorization, resolve_access, resolve_certificate,
+    find_admin_key, find_optional_token, parse_authorization, resolve_access, resolve_certificate,
 };
 use crate::api::common::auth::policy::{AuthPolicy, ConnectionTrust};
 use crate::api::common::error::ApiError;
@@ -79,6 +80,21 @@ pub(super) async fn authenticate(
     }
     request.extensions_mut().insert(access);
     Ok(())
+}
+
+/// Whether [`identify_author`] has anything to do.
+pub(super) fn has_optional_token(app: &App, request: &Request) -> bool {
+    !app.auth.requires_auth()
+        && !request.method().is_safe()
+        && request.headers().contains_key(header::AUTHORIZATION)
+}
+
+/// Stores the [`OptionalToken`] of a request in its extensions.
+pub(super) async fn identify_author(app: &App, request: &mut Request) {
+    let Ok(Some(text)) = parse_authorization(request.headers()) else { return };
+    if let Some(name) = find_optional_token(app, &text).await {
+        request.extensions_mut().insert(OptionalToken(name));
+    }
 }
 
 /// Refuses a request that could be read in transit.

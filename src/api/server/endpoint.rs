@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 
 use crate::api::App;
 use crate::api::common::auth::access::Permission;
-use crate::api::http::params::{IDEMPOTENCY_KEY, PREFER, Param, WRITE};
+use crate::api::http::params::{IDEMPOTENCY_KEY, MESSAGE, PREFER, Param, WRITE};
 use crate::store::ErrorCode;
 
 pub(super) const JSON: &str = "application/json";
@@ -130,7 +130,7 @@ impl Endpoint {
     /// What all writes with a receipt have in common, except their errors.
     pub(super) const fn with_write_defaults(self) -> Self {
         self.query(WRITE)
-            .headers(&[PREFER, IDEMPOTENCY_KEY])
+            .headers(&[PREFER, IDEMPOTENCY_KEY, MESSAGE])
             .responses(&[(200, JSON, "Receipt"), (204, "", "")])
             .response_headers(&["Bitacora-Index", "ETag", "Preference-Applied"])
             .traced()

@@ -25,7 +25,7 @@ use crate::api::http::admin::{activity, backup, cluster, doctor, faults, health,
 use crate::api::http::data::{
     discard, framing, get, history, leases, locks, log, put, txn, undo, watch, write_status,
 };
-use crate::api::http::params::{self, IDEMPOTENCY_KEY, KEY_WRITE_HEADERS, WRITE};
+use crate::api::http::params::{self, IDEMPOTENCY_KEY, KEY_WRITE_HEADERS, MESSAGE, WRITE};
 use crate::api::http::{legacy, web_ui};
 use crate::api::{App, etcd};
 use crate::store::ErrorCode::{
@@ -258,7 +258,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     // Leases.
     post("/v1/leases", WriteAnyKey, handler!(leases::grant), "Grants a lease")
         .with_write_defaults()
-        .headers(&[IDEMPOTENCY_KEY])
+        .headers(&[IDEMPOTENCY_KEY, MESSAGE])
         .required_body(&[(JSON, "NewLease")])
         .responses(RECEIPT)
         .errors(&[LEADER_ERRORS, WRITE_ERRORS, JSON_ERRORS, &[LeaseNotFound, TxnFailed]]),
@@ -282,7 +282,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Revokes a lease and removes its keys",
     )
     .with_write_defaults()
-    .headers(&[IDEMPOTENCY_KEY])
+    .headers(&[IDEMPOTENCY_KEY, MESSAGE])
     .responses(RECEIPT)
     .errors(&[LEADER_ERRORS, WRITE_ERRORS, &[LeaseNotFound]]),
     post(

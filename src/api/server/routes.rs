@@ -21,7 +21,7 @@ use tower::{Layer, ServiceExt};
 use tracing::Instrument;
 
 use super::admit;
-use super::authenticate::authenticate;
+use super::authenticate::{authenticate, has_optional_token, identify_author};
 use super::endpoint::{Endpoint, handler};
 use super::endpoints::ENDPOINTS;
 use super::origin;
@@ -279,6 +279,9 @@ async fn check_request(
         }
         refused => refused,
     };
+    if refused.is_none() && has_optional_token(app, request) {
+        Box::pin(identify_author(app, request)).await;
+    }
     refused
         .or_else(|| forward::check_addressee(app, request.headers()).err())
         .or_else(|| fence_error(app, permission, request))

@@ -4,7 +4,8 @@ use bitacora_api::Record;
 
 use crate::diff::{format_change, format_diff};
 use crate::kv::format_key;
-use crate::output::{self, escape_and_truncate, or_dash};
+use crate::output::{self, escape, escape_and_truncate, or_dash};
+use crate::token::describe_rights;
 
 /// A line names this many keys.
 const KEYS_SHOWN: usize = 3;
@@ -19,7 +20,16 @@ pub(super) fn format_record(record: &Record, has_diff: bool) -> String {
     let what: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
     let (time, author) =
         (output::format_utc(record.time_ms), escape_and_truncate(&record.author, 80));
-    let line = format!("{:>8}  {time}  {author:<16}  {}", record.index, what.join(": "));
+    let mut line = format!("{:>8}  {time}  {author:<16}  ", record.index);
+    let other_keys = record.other_keys.map(|count| match count {
+        1 => "(with 1 other key)".to_owned(),
+        _ => format!("(with {count} other keys)"),
+    });
+    let message = record.message.as_deref().map(|message| format!("# {}", escape(message)));
+    let what = Some(what.join(": ")).filter(|what| !what.is_empty());
+    line.push_str(
+        &[what, other_keys, message].into_iter().flatten().collect::<Vec<_>>().join("  "),
+    );
     if has_diff && !record.changes.is_empty() {
         return format!("{}\n{}", line.trim_end(), format_diff(&record.changes));
     }
@@ -54,7 +64,13 @@ fn format_action(record: &Record) -> String {
             (voters, learners) => format!("voters {voters}; learners {learners}"),
         },
         "token" => {
-            format!("{} token {}", or_dash(record.action.as_ref()), or_dash(record.name.as_ref()))
+            let rights = record.token.as_ref().map(|it| format!(" (may {})", describe_rights(it)));
+            let action = or_dash(record.action.as_ref());
+            format!(
+                "{action} token {}{}",
+                or_dash(record.name.as_ref()),
+                rights.unwrap_or_default()
+            )
         }
         "cancel" => format!("cancel {}", or_dash(record.idempotency_key.as_ref())),
         "upgrade" => format!("upgrade to format {}", or_dash(record.format)),
@@ -111,6 +127,10 @@ mod tests {
             (
                 json!({"kind": "write", "changes": [{"op": "put", "key": "a", "damaged": true}]}),
                 "a = <damaged on this node> (new)",
+            ),
+            (
+                json!({"kind": "write", "changes": [delete], "other_keys": 2, "message": "why\u{202e}"}),
+                r"b deleted (was 1)  (with 2 other keys)  # why\u{202e}",
             ),
             (json!({"kind": "leader", "node": "node2"}), "node2 leads in term 3"),
             (json!({"kind": "token", "action": "create", "name": "ci"}), "create token ci"),

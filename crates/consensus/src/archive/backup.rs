@@ -334,7 +334,7 @@ fn read_line(reader: &mut impl BufRead) -> Result<Vec<u8>, BackupError> {
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
-    use bitacora_state::command::{Command, Proposal};
+    use bitacora_state::command::{Annotation, Command, Proposal};
     use bitacora_types::{Index, Key, Value};
 
     use super::*;
@@ -351,6 +351,7 @@ mod tests {
                 wall_unix_ms: 7,
                 origin: "node1".parse().unwrap(),
                 principal: None,
+                annotation: Annotation::default(),
                 command: Command::put_all(pairs.into_iter().map(pair).collect()),
             };
             let at = Position { term: Term::new(3), index: Index::new(index) };

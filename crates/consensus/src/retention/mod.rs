@@ -11,7 +11,9 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bitacora_state::command::{Command, Cutoff, Format, HistoryLimit, Proposal, Retention};
+use bitacora_state::command::{
+    Annotation, Command, Cutoff, Format, HistoryLimit, Proposal, Retention,
+};
 use bitacora_state::{CLOCK_SKEW_MAX_MS, StateView};
 use bitacora_storage::Storage;
 use bitacora_tasks::OnError;
@@ -242,6 +244,7 @@ impl RetentionTask {
             wall_unix_ms: context.os.clock.wall_unix_ms(),
             origin: context.name.clone(),
             principal: None,
+            annotation: Annotation::default(),
             command: Command::Retention(retention),
         };
         let proposed = timeout(PROPOSE_TIMEOUT, self.consensus.propose(&proposal, None)).await;

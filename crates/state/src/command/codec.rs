@@ -16,17 +16,18 @@ mod txn;
 
 pub use self::outcome::{decode_outcome, encode_outcome};
 pub use self::token::{decode_token, encode_token};
+pub(crate) use self::token::{get_rights, put_rights};
 
 use std::str::FromStr;
 
-use bitacora_types::{Index, Key, TokenId, ValidationError, Value};
+use bitacora_types::{Index, Key, Message, PrincipalName, TokenId, ValidationError, Value};
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::txn::{Txn, TxnKind};
 use super::{
-    Command, Cutoff, Expiry, Format, Precondition, Principal, Proposal, Retention, TokenChange,
-    UnsupportedFormat,
+    Annotation, Command, Cutoff, Expiry, Format, Precondition, Principal, Proposal, Retention,
+    TokenChange, UnsupportedFormat,
 };
 
 /// Set in the length of a value that has a content type.
@@ -51,6 +52,7 @@ const KIND_UNDO: u8 = 17;
 const KIND_DISCARD: u8 = 18;
 const KIND_DECLARE_TOKEN: u8 = 19;
 const KIND_RETENTION: u8 = 20;
+const KIND_ANNOTATED: u8 = 21;
 
 /// Why bytes cannot be decoded as a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -67,6 +69,8 @@ pub enum DecodeError {
     Unknown { what: &'static str, found: u8 },
     #[error("the proposal contains an invalid lease")]
     InvalidLease,
+    #[error("the proposal contains an empty annotation")]
+    EmptyAnnotation,
     #[error("the proposal contains an index that is marked as absent")]
     InvalidIndex,
     #[error("a transaction has more than {} others inside each other", super::txn::NESTING_MAX)]
@@ -83,17 +87,25 @@ pub enum DecodeError {
     TrailingBytes(usize),
 }
 
-/// Encodes a proposal, in the oldest format that has its command. Allocates once.
+/// Encodes a proposal, in its [oldest format](Proposal::format). Allocates once.
 pub fn encode_proposal(proposal: &Proposal) -> Bytes {
-    let Proposal { wall_unix_ms, origin, principal, command } = proposal;
+    let Proposal { wall_unix_ms, origin, principal, annotation, command } = proposal;
     let principal_len =
         principal.as_ref().map_or(0, |principal| 10 + principal.name.as_str().len());
-    let head = 16 + origin.as_str().len() + principal_len;
+    let author = annotation.author.as_ref().map_or("", PrincipalName::as_str);
+    let message = annotation.message.as_ref().map_or("", Message::as_str);
+    let head = 19 + origin.as_str().len() + principal_len + author.len() + message.len();
     let mut out = BytesMut::with_capacity(head + encoded_size_hint(command));
-    out.put_u8(command.format().get());
-    out.put_u8(if principal.is_some() { KIND_WITH_PRINCIPAL } else { command_kind(command) });
+    let kind = if principal.is_some() { KIND_WITH_PRINCIPAL } else { command_kind(command) };
+    out.put_u8(proposal.format().get());
+    out.put_u8(if annotation.is_empty() { kind } else { KIND_ANNOTATED });
     out.put_u64_le(*wall_unix_ms);
     put_text(&mut out, origin.as_str());
+    if !annotation.is_empty() {
+        put_text(&mut out, author);
+        put_text(&mut out, message);
+        out.put_u8(kind);
+    }
     if let Some(Principal { token, name }) = principal {
         out.put_u64_le(token.get());
         put_text(&mut out, name.as_str());
@@ -190,9 +202,18 @@ fn put_body(out: &mut BytesMut, command: &Command) {
 pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
     let mut input = Decoder(bytes);
     let format = input.format()?;
-    let kind = input.u8("kind")?;
+    let mut kind = input.u8("kind")?;
     let wall_unix_ms = input.u64("wall clock")?;
     let origin = input.text("origin")?;
+    let mut annotation = Annotation::default();
+    if kind == KIND_ANNOTATED {
+        annotation.author = input.optional_text("author")?;
+        annotation.message = input.optional_text("message")?;
+        if annotation.is_empty() {
+            return Err(DecodeError::EmptyAnnotation);
+        }
+        kind = input.u8("kind")?;
+    }
     let (principal, command) = match kind {
         KIND_WITH_PRINCIPAL => {
             let token = TokenId::new(input.u64("token id")?);
@@ -202,10 +223,10 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
         }
         kind => (None, input.command(kind)?),
     };
-    if format != command.format() {
+    let proposal = Proposal { wall_unix_ms, origin, principal, annotation, command };
+    if format != proposal.format() {
         return Err(DecodeError::Unknown { what: "format for this command", found: format.get() });
     }
-    let proposal = Proposal { wall_unix_ms, origin, principal, command };
     match input.0.len() {
         0 => Ok(proposal),
         trailing => Err(DecodeError::TrailingBytes(trailing)),
@@ -293,6 +314,18 @@ impl<'a> Decoder<'a> {
 
     fn u64(&mut self, what: &'static str) -> Result<u64, DecodeError> {
         Ok(u64::from_le_bytes(self.array(what)?))
+    }
+
+    /// `None` if the length is 0.
+    fn optional_text<T: FromStr<Err = ValidationError>>(
+        &mut self,
+        what: &'static str,
+    ) -> Result<Option<T>, DecodeError> {
+        if let [0, rest @ ..] = self.0 {
+            self.0 = rest;
+            return Ok(None);
+        }
+        self.text(what).map(Some)
     }
 
     fn format(&mut self) -> Result<Format, DecodeError> {

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// The number of a data format. Each release reads the formats from [`Format::OLDEST`] to
-/// [`Format::NEWEST`]. A leader proposes a command only if all members read its format.
+/// [`Format::NEWEST`]. A leader proposes a command only if the members read its format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Format(u8);
 
@@ -16,6 +16,8 @@ impl Format {
     pub const RETENTION: Self = Self(14);
     /// The same format allows a put with a TTL in a transaction.
     pub const TTL_IN_TXN: Self = Self::RETENTION;
+    /// It also adds the annotation of a proposal, and the rights in the record of a token.
+    pub const ANNOTATIONS: Self = Self::RETENTION;
     /// The newest format that this release reads.
     pub const NEWEST: Self = Self::RETENTION;
 

@@ -13,6 +13,7 @@ pub use self::codec::{
     DecodeError, command_hash, decode_outcome, decode_proposal, decode_token, encode_outcome,
     encode_proposal, encode_token,
 };
+pub(crate) use self::codec::{get_rights, put_rights};
 pub use self::format::{Format, UnsupportedFormat};
 pub use self::rights::Denied;
 pub use self::token::{
@@ -21,7 +22,9 @@ pub use self::token::{
 
 use std::collections::BTreeSet;
 
-use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Value, WriteId, names};
+use bitacora_types::{
+    Index, Key, LeaseId, Message, NodeName, Position, PrincipalName, Value, WriteId, names,
+};
 use bytes::{Buf, BufMut};
 
 use self::txn::{Txn, TxnError, TxnKind, TxnOp, TxnResult};
@@ -37,7 +40,36 @@ pub struct Proposal {
     /// The token of the client's request. `None`: a node has proposed the command by itself, or the
     /// request had no token. Then everything is allowed.
     pub principal: Option<Principal>,
+    pub annotation: Annotation,
     pub command: Command,
+}
+
+impl Proposal {
+    /// The oldest format that has all its parts.
+    pub fn format(&self) -> Format {
+        self.command.format().max(self.annotation.format())
+    }
+}
+
+/// What only the record of a proposal shows. It has no effect on the outcome.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Annotation {
+    /// The name of a valid token, on a node that requires none. Unlike a principal, it limits no
+    /// rights, and owns no leases or write ids.
+    pub author: Option<PrincipalName>,
+    pub message: Option<Message>,
+}
+
+impl Annotation {
+    /// Whether it has neither part.
+    pub const fn is_empty(&self) -> bool {
+        self.author.is_none() && self.message.is_none()
+    }
+
+    /// The oldest format that has it.
+    pub const fn format(&self) -> Format {
+        if self.is_empty() { Format::OLDEST } else { Format::ANNOTATIONS }
+    }
 }
 
 /// A change that a client requests. New commands may be added; existing ones never change their

@@ -8,9 +8,12 @@ use bytes::{Buf, BufMut};
 
 use super::{Action, HistoryItem, RecordHeader, RecordOutcome, Rejection, TokenAction};
 use crate::changes::KeyChange;
-use crate::command::{Format, HistoryLimit};
+use crate::command::{Format, HistoryLimit, get_rights, put_rights};
 use crate::entry_codec::{EntryHeader, put_content, put_header, put_key_len};
 use crate::kv::with_digest;
+
+/// Precedes a message, and is no outcome.
+const MESSAGE_TAG: u8 = 3;
 
 impl HistoryItem {
     /// Appends it as a record of a history table.
@@ -63,6 +66,10 @@ impl RecordHeader {
         out.put_slice(numbers.map(u64::to_le_bytes).as_flattened());
         put_text(out, Some(self.author.as_str()));
         put_text(out, self.write_id.as_ref().map(WriteId::as_str));
+        if let Some(message) = &self.message {
+            out.put_u8(MESSAGE_TAG);
+            put_text(out, Some(message.as_str()));
+        }
         put_outcome(out, self.outcome);
         put_action(out, &self.action);
     }
@@ -74,6 +81,13 @@ impl RecordHeader {
             wall_unix_ms: input.try_get_u64_le().ok()?,
             author: get_text(input)?.parse().ok()?,
             write_id: get_optional(input).ok()?,
+            message: match input.split_first() {
+                Some((&MESSAGE_TAG, rest)) => {
+                    *input = rest;
+                    Some(get_text(input)?.parse().ok()?)
+                }
+                _ => None,
+            },
             outcome: get_outcome(input)?,
             action: get_action(input)?,
         })
@@ -116,10 +130,13 @@ fn put_action(out: &mut Vec<u8>, action: &Action) {
         Action::Read => out.put_u8(6),
         Action::Cancel => out.put_u8(7),
         Action::Upgrade(format) => out.put_slice(&[8, format.get()]),
-        Action::Token(action, name) => {
-            out.put_u8(9);
+        Action::Token { action, name, rights } => {
+            out.put_u8(if rights.is_some() { 14 } else { 9 });
             put_text(out, Some(action.as_str()));
             put_text(out, name.as_ref().map(PrincipalName::as_str));
+            if let Some(rights) = rights {
+                put_rights(out, rights);
+            }
         }
         Action::Leader(name) => {
             out.put_u8(10);
@@ -156,10 +173,11 @@ fn get_action(input: &mut &[u8]) -> Option<Action> {
         6 => Action::Read,
         7 => Action::Cancel,
         8 => Action::Upgrade(Format::new(input.try_get_u8().ok()?)),
-        9 => {
-            let action = get_one_of(input, TokenAction::ALL, TokenAction::as_str)?;
-            Action::Token(action, get_optional(input).ok()?)
-        }
+        kind @ (9 | 14) => Action::Token {
+            action: get_one_of(input, TokenAction::ALL, TokenAction::as_str)?,
+            name: get_optional(input).ok()?,
+            rights: if kind == 14 { Some(Arc::new(get_rights(input).ok()?)) } else { None },
+        },
         10 => Action::Leader(get_optional(input).ok()?),
         11 => Action::Membership { voters: get_names(input)?, learners: get_names(input)? },
         12 => Action::Discard(get_index(input)?),
@@ -171,7 +189,7 @@ fn get_action(input: &mut &[u8]) -> Option<Action> {
     })
 }
 
-/// All names and ids have at most 255 bytes, and none is empty.
+/// All names, ids and messages have at most 255 bytes, and none is empty.
 fn put_text(out: &mut Vec<u8>, text: Option<&str>) {
     let text = text.unwrap_or_default();
     out.put_u8(u8::try_from(text.len()).unwrap_or(u8::MAX));

@@ -8,7 +8,9 @@ use bitacora_security::certificates::CertificateAuthority;
 use bitacora_security::keyring::Keyring;
 use bitacora_security::secret::KeyId;
 use bitacora_security::token::TokenText;
-use bitacora_types::{PrincipalName, TokenId};
+use bitacora_state::StateView;
+use bitacora_state::command::Format;
+use bitacora_types::{PrincipalName, TokenId, TokenName};
 use tokio::time::{Instant, sleep};
 
 use super::access::{Access, DATA_MAX_AGE, Permission, unauthenticated_error};
@@ -70,6 +72,22 @@ pub(crate) async fn resolve_access(
     };
     let token = wait_for_token(app, permission, find, deadline).await?;
     token.map(|token| Access::Token(id, token)).ok_or_else(invalid_token_error)
+}
+
+/// The name of the valid token of a request to a node that requires none, if a record can show it.
+/// Any other token is ignored.
+pub(crate) async fn find_optional_token(app: &App, text: &TokenText) -> Option<PrincipalName> {
+    let id = TokenId::new(text.id());
+    let name = if id == TokenId::ADMIN {
+        find_admin_key(&app.auth, text).map(|_| TokenName::admin().into())?
+    } else {
+        if app.store.token(id).is_none() {
+            let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+            app.store.read_barrier(Consistency::Linearizable, deadline).await.ok()?;
+        }
+        app.store.token(id).filter(|token| text.matches_hash(&token.hash))?.name.clone()
+    };
+    (app.store.with_state(StateView::format) >= Format::ANNOTATIONS).then_some(name)
 }
 
 /// Finds the declared rights of a certificate. If this node declares some, the certificate is

@@ -24,7 +24,7 @@ use super::error::{ApiError, SendError};
 use super::forward;
 use super::paths::PROPOSE_PATH;
 use crate::api::App;
-use crate::store::{Member, OutcomeCapture, Receipt, StoreError, WriteOptions};
+use crate::store::{ErrorCode, Member, OutcomeCapture, Receipt, StoreError, WriteOptions};
 
 /// A larger write has a request of its own.
 const BATCHED_MAX_BYTES: usize = 32 << 10;
@@ -42,8 +42,16 @@ pub(super) async fn send(
     let is_batched =
         options.acks.is_none() && options.durable_on.is_none() && has_small_result(&command);
     let write = encode_write(app, command, options);
+    let leader_name = leader.name.clone();
     let result = exchange(app, leader, (write, is_batched), options).await?;
-    let receipt = result.into_receipt(options.trace.map(|it| it.trace)).ok_or_else(invalid)??;
+    let receipt = result.into_receipt(options.trace.map(|it| it.trace)).ok_or_else(invalid)?;
+    let receipt = receipt.map_err(|error| match error.code() {
+        // An older release cannot decode the proposal.
+        ErrorCode::BadPeerMessage => {
+            StoreError::NotUpgraded { old: vec![leader_name], unknown: Vec::new() }.into()
+        }
+        _ => error,
+    })?;
     match (&receipt.outcome, capture) {
         (Outcome::Txn(result), Some(capture)) if !result.is_complete() => {
             let outcome = own_outcome(app, capture, receipt.position, options.deadline).await?;
@@ -88,7 +96,9 @@ fn has_small_result(command: &Command) -> bool {
 }
 
 fn encode_write(app: &App, command: Command, options: &WriteOptions) -> Write {
-    let proposal = encode_proposal(&app.store.build_proposal(options.principal.clone(), command));
+    let proposal =
+        app.store.build_proposal(options.principal.clone(), options.annotation.clone(), command);
+    let proposal = encode_proposal(&proposal);
     let durable_on = options.durable_on.map(bitacora_types::RaftId::get);
     Write { proposal, acks: options.acks.map(Into::into), durable_on, ..Write::default() }
 }

@@ -14,8 +14,10 @@ use bitacora_types::{Prefix, PrincipalName, Rights, TokenId, TokenName, parse_du
 use bytes::Bytes;
 
 use crate::api::App;
+use crate::api::common::annotation::annotation;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
+use crate::api::common::fields::token_json;
 use crate::api::common::forward::{self, Served};
 use crate::api::http::extract::{
     Context, PathParam, WithBody, parse_json_object, parse_optional_json,
@@ -35,13 +37,6 @@ fn parse_prefix(prefix: TokenPrefix) -> Result<Prefix, ApiError> {
                 ApiError::new(ErrorCode::BadJson, detail)
             })
         }
-    }
-}
-
-fn prefix_json(prefix: &Prefix) -> TokenPrefix {
-    match std::str::from_utf8(prefix) {
-        Ok(text) => TokenPrefix::Text(text.to_owned()),
-        Err(_) => TokenPrefix::Bytes { base64: STANDARD.encode(prefix) },
     }
 }
 
@@ -84,7 +79,7 @@ fn check_outcome(outcome: TokenOutcome, name: &PrincipalName) -> Result<(), ApiE
 }
 
 fn created(new: &NewToken, text: &TokenText, index: u64) -> CreatedToken {
-    let details = describe(new.name.as_str(), &new.rights, Some(new.expiry.unix_ms));
+    let details = token_json(new.name.as_str(), &new.rights, Some(new.expiry.unix_ms));
     CreatedToken { details, token: text.as_str().to_owned(), index }
 }
 
@@ -125,23 +120,10 @@ fn generate(
     Ok((NewToken { id, name: name.into(), hash, rights, expiry }, text))
 }
 
-fn describe(name: &str, rights: &Rights, expires_unix_ms: Option<u64>) -> api::Token {
-    let prefixes = |prefixes: &[Prefix]| Some(prefixes.iter().map(prefix_json).collect());
-    api::Token {
-        name: Some(name.to_owned()),
-        read: prefixes(&rights.read),
-        write: prefixes(&rights.write),
-        metrics: Some(rights.metrics),
-        admin: rights.admin,
-        expires_ms: expires_unix_ms,
-        created_index: None,
-    }
-}
-
 fn to_token_json(token: &Token) -> api::Token {
     api::Token {
         created_index: Some(token.created.get()),
-        ..describe(token.name.as_str(), &token.rights, token.expires_unix_ms())
+        ..token_json(token.name.as_str(), &token.rights, token.expires_unix_ms())
     }
 }
 
@@ -159,7 +141,7 @@ pub(crate) async fn current_token(access: Access) -> Json<api::Token> {
     Json(match access {
         Access::Token(_, token) => to_token_json(&token),
         Access::Admin(_) => api::Token { name: Some(TokenName::admin().to_string()), ..admin },
-        Access::Certificate(name) => describe(name.as_str(), &Rights::of_certificate(), None),
+        Access::Certificate(name) => token_json(name.as_str(), &Rights::of_certificate(), None),
         Access::AuthDisabled | Access::Anonymous | Access::Node(_) => admin,
     })
 }
@@ -223,10 +205,13 @@ async fn change<T>(
                has changed";
     let Context { app, head, access, deadline, .. } = &context;
     params::refuse_idempotency_key(&head.headers, why)?;
+    let annotation = annotation(head)?;
     let propose = || async {
         app.store.confirm_leadership(*deadline).await?;
         let (change, planned) = plan(&app.store)?;
-        Ok((app.store.change_token(change, access.principal(), *deadline).await?, planned))
+        let changed =
+            app.store.change_token(change, access.principal(), annotation.clone(), *deadline);
+        Ok((changed.await?, planned))
     };
     let served = forward::serve_or_forward(app, &context.to_forward(body), propose).await?;
     served.try_map(|((index, outcome), planned)| {

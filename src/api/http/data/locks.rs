@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::Json;
 use axum::http::Uri;
-use bitacora_admission::Permit;
+use bitacora_admission::{Budget, Permit};
 use bitacora_api::{LockClient, LockQueue};
 use bitacora_state::command::Command;
 use bitacora_state::command::LOCK_VALUE_MAX_BYTES;
@@ -25,7 +25,8 @@ use crate::api::common::fields::item;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::headers::FORWARDED_BY;
 use crate::api::common::lock::{
-    SHUTDOWN_GRACE, acquire_waiter_permit, cleanup_deadline, propose_cleanup, retry_cleanup,
+    CleanupAuthor, SHUTDOWN_GRACE, acquire_waiter_permit, cleanup_deadline, propose_cleanup,
+    retry_cleanup,
 };
 use crate::api::common::on_drop::OnDrop;
 use crate::api::common::paths::LOCKS_PREFIX;
@@ -106,7 +107,9 @@ pub(crate) async fn acquire(
     // request must not release a lock that the client has acquired since.
     let cleanup = OnDrop::new(|| {
         if lease.is_none() {
-            let cleanup = dequeue(app.clone(), lock_request.lease, options.clone(), permit);
+            let author = CleanupAuthor::new(&access, &head);
+            let cleanup =
+                dequeue(app.clone(), lock_request.lease, options.budget.clone(), author, permit);
             app.tasks.spawn("lock-dequeue", OnError::Log, cleanup);
         }
     });
@@ -194,12 +197,13 @@ async fn enqueue(
 async fn dequeue(
     app: App,
     lease: LeaseId,
-    WriteOptions { budget, principal, .. }: WriteOptions,
+    budget: Budget,
+    author: CleanupAuthor,
     _permit: Permit,
 ) -> Result<(), Infallible> {
     let revoke = Command::Txn(vec![TxnOp::Revoke { lease, granted: None }].into());
     let attempt =
-        || propose_cleanup(&app, &budget, &revoke, principal.clone(), cleanup_deadline(&app));
+        || propose_cleanup(&app, &budget, &revoke, author.clone(), cleanup_deadline(&app));
     if attempt().await.is_err() {
         retry_cleanup(&app, attempt).await;
     }

@@ -10,7 +10,9 @@ use axum::response::Response;
 use bitacora_admission::Budget;
 use bitacora_api::{Bookmark, RECORD_KINDS, RECORD_OUTCOMES};
 use bitacora_state::command::txn::KeyRange;
-use bitacora_state::{Author, Detail, HistoryItem, RecordPage, RecordScan};
+use bitacora_state::{
+    Author, Detail, HistoryItem, ItemVerdict, RecordHeader, RecordPage, RecordScan,
+};
 use bitacora_types::{Index, Key, Right, whole_ms};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -141,8 +143,14 @@ struct Filter {
 }
 
 impl Filter {
-    fn accepts(&self, item: &HistoryItem) -> bool {
-        self.selection.accepts(item) && self.access.may_see(item)
+    fn judge(&self, item: &HistoryItem) -> ItemVerdict {
+        if !self.selection.accepts_header(item.header()) || !self.access.may_see(item) {
+            ItemVerdict::Ignore
+        } else if self.selection.accepts_key(item) {
+            ItemVerdict::Select
+        } else {
+            ItemVerdict::Count
+        }
     }
 }
 
@@ -168,15 +176,17 @@ impl Selection {
         })
     }
 
-    fn accepts(&self, item: &HistoryItem) -> bool {
-        let header = item.header();
-        let is_excluded = |key: &Key| {
-            self.excluded_prefixes.iter().any(|prefix| key.as_bytes().starts_with(prefix))
-        };
+    fn accepts_header(&self, header: &RecordHeader) -> bool {
         self.author.as_ref().is_none_or(|author| *author == header.author)
             && (self.kinds.is_empty() || self.kinds.contains(&kind_name(&header.action)))
             && (self.outcomes.is_empty() || self.outcomes.contains(&outcome_name(header.outcome)))
-            && self.keys.as_ref().is_none_or(|keys| item.is_within(keys))
+    }
+
+    fn accepts_key(&self, item: &HistoryItem) -> bool {
+        let is_excluded = |key: &Key| {
+            self.excluded_prefixes.iter().any(|prefix| key.as_bytes().starts_with(prefix))
+        };
+        self.keys.as_ref().is_none_or(|keys| item.is_within(keys))
             && !item.key().is_some_and(is_excluded)
     }
 }
@@ -234,7 +244,7 @@ impl LogFeed {
             detail: self.detail,
         };
         let filter = self.filter.clone();
-        self.app.store.read_records(&self.budget, scan, move |item| filter.accepts(item)).await
+        self.app.store.read_records(&self.budget, scan, move |item| filter.judge(item)).await
     }
 
     /// Without `start`, the page is bounded by the oldest record.
@@ -267,12 +277,12 @@ impl LogFeed {
             framing: self.framing,
             view: if self.detail == Detail::Summary { View::Summary } else { View::Log },
         };
-        let lines = encoder.lines(page.items, page.omitted);
-        let Some(index) = page.large else { return lines };
+        let Some(index) = page.large else { return encoder.lines(page.items, page.extras) };
+        let lines = encoder.lines(page.items, page.extras.clone());
         let filter = self.filter.clone();
-        let pieces =
-            self.app.store.record_pieces(&self.budget, index, move |item| filter.accepts(item));
-        lines.chain(encoder.large_line(pieces.boxed())).boxed()
+        let is_selected = move |item: &HistoryItem| filter.judge(item) == ItemVerdict::Select;
+        let pieces = self.app.store.record_pieces(&self.budget, index, is_selected);
+        lines.chain(encoder.large_line(pieces.boxed(), page.extras)).boxed()
     }
 
     /// An error in the first chunk is still the response. A later one breaks the connection.

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use bitacora_admission::{Budget, Class, Exhausted, Resource};
 use bitacora_api::{self as api, Item, Record, WatchEvent};
 use bitacora_state::{
-    Action, HistoryItem, ReadError, RecordHeader, RecordOutcome, Salvage, Salvaged,
+    Action, HistoryItem, ReadError, RecordExtras, RecordHeader, RecordOutcome, Salvage, Salvaged,
 };
 use bitacora_types::{Index, Key, NodeName};
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::framing::Framing;
 use crate::api::common::feed::{self, Chunks, Output};
-use crate::api::common::fields::{item, key_item, metadata_item, to_json};
+use crate::api::common::fields::{item, key_item, metadata_item, to_json, token_json};
 use crate::store::{KeyChange, STREAM_READ_TIMEOUT, Store, StoreError, into_batches};
 
 /// Enough to compare most JSON documents by field. A multiple of 4, so that base64 stays valid.
@@ -69,7 +69,7 @@ pub(super) fn change_json<E>(
 }
 
 /// A record without its keys and changes.
-fn record_json(header: &RecordHeader, omitted: Option<u64>) -> String {
+fn record_json(header: &RecordHeader, extras: &RecordExtras) -> String {
     let (reason, duplicate_of) = match header.outcome {
         RecordOutcome::Applied => (None, None),
         RecordOutcome::Rejected(reason) => (Some(reason.as_str().to_owned()), None),
@@ -84,7 +84,9 @@ fn record_json(header: &RecordHeader, omitted: Option<u64>) -> String {
         outcome: outcome_name(header.outcome).to_owned(),
         reason,
         duplicate_of,
-        omitted,
+        message: extras.message.as_ref().map(|message| message.as_str().to_owned()),
+        omitted: (extras.omitted > 0).then_some(extras.omitted),
+        other_keys: (extras.other_keys > 0).then_some(extras.other_keys),
         idempotency_key: header.write_id.as_ref().map(ToString::to_string),
         ..action_json(&header.action)
     })
@@ -102,7 +104,7 @@ pub(super) const fn kind_name(action: &Action) -> &'static str {
         Action::Read => "read",
         Action::Cancel => "cancel",
         Action::Upgrade(_) => "upgrade",
-        Action::Token(..) => "token",
+        Action::Token { .. } => "token",
         Action::Leader(_) => "leader",
         Action::Membership { .. } => "membership",
     }
@@ -136,7 +138,11 @@ fn action_json(action: &Action) -> Record {
             ..Record::default()
         },
         Action::Upgrade(format) => Record { format: Some(format.get()), ..Record::default() },
-        Action::Token(action, name) => Record {
+        Action::Token { action, name, rights } => Record {
+            token: name
+                .as_ref()
+                .zip(rights.as_ref())
+                .map(|(name, rights)| token_json(name.as_str(), rights, None)),
             action: Some(action.as_str().to_owned()),
             name: name.as_ref().map(ToString::to_string),
             ..Record::default()
@@ -161,9 +167,9 @@ pub(super) enum View {
 
 impl View {
     /// The JSON object to which the keys or the changes are added.
-    fn header_json(self, header: &RecordHeader, omitted: Option<u64>) -> String {
+    fn header_json(self, header: &RecordHeader, extras: &RecordExtras) -> String {
         match self {
-            Self::Log | Self::Summary => record_json(header, omitted),
+            Self::Log | Self::Summary => record_json(header, extras),
             // A watch has only applied changes, so it omits the rest of the header.
             Self::Watch => to_json(&WatchEvent {
                 index: Some(header.position.index.get()),
@@ -195,24 +201,32 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    /// One line for each record. `omitted` has the number of further items of a record.
-    pub(super) fn lines(&self, items: Vec<HistoryItem>, omitted: BTreeMap<Index, u64>) -> Chunks {
+    /// One line for each record.
+    pub(super) fn lines(
+        &self,
+        items: Vec<HistoryItem>,
+        extras: BTreeMap<Index, RecordExtras>,
+    ) -> Chunks {
         let lengths = items.chunk_by(|one, next| one.index() == next.index()).map(<[_]>::len);
-        let mut lines = self.start(lengths.rev().collect(), omitted);
+        let mut lines = self.start(lengths.rev().collect(), extras);
         self.load(items).map(move |batch| lines.encode(&batch?)).boxed()
     }
 
     /// One line for the pieces of a large record.
-    pub(super) fn large_line(&self, pieces: Output<Vec<HistoryItem>>) -> Chunks {
-        let mut lines = self.start(vec![usize::MAX], BTreeMap::new());
+    pub(super) fn large_line(
+        &self,
+        pieces: Output<Vec<HistoryItem>>,
+        extras: BTreeMap<Index, RecordExtras>,
+    ) -> Chunks {
+        let mut lines = self.start(vec![usize::MAX], extras);
         let end = format!("]}}{}", lines.line_end());
         let encoder = self.clone();
         let batches = pieces.map_ok(move |items| encoder.load(items)).try_flatten();
         batches.map(move |batch| lines.encode(&batch?)).chain(feed::single_chunk(end)).boxed()
     }
 
-    fn start(&self, lengths: Vec<usize>, omitted: BTreeMap<Index, u64>) -> Lines {
-        Lines { lengths, omitted, left: 0, framing: self.framing, view: self.view }
+    fn start(&self, lengths: Vec<usize>, extras: BTreeMap<Index, RecordExtras>) -> Lines {
+        Lines { lengths, extras, left: 0, framing: self.framing, view: self.view }
     }
 
     fn load(&self, items: Vec<HistoryItem>) -> Output<Vec<HistoryItem<Salvaged>>> {
@@ -241,7 +255,7 @@ async fn wait_to_encode(
 struct Lines {
     /// The number of items in each line that has not begun. The next one is last.
     lengths: Vec<usize>,
-    omitted: BTreeMap<Index, u64>,
+    extras: BTreeMap<Index, RecordExtras>,
     /// How many items the current line lacks.
     left: usize,
     framing: Framing,
@@ -285,7 +299,8 @@ impl Lines {
                 // Writing to a String cannot fail.
                 let _ = write!(text, "id: {}\ndata: ", item.index());
             }
-            let header = self.view.header_json(item.header(), self.omitted.remove(&item.index()));
+            let extras = self.extras.remove(&item.index()).unwrap_or_default();
+            let header = self.view.header_json(item.header(), &extras);
             text.extend([header.strip_suffix('}').unwrap_or_default(), list]);
         }
         text.push_str(&json);

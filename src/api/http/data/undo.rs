@@ -88,10 +88,12 @@ async fn dry_run(context: &Context, index: Index) -> Result<Response, ApiError> 
     Ok(response::json_response(to_json(&UndoPlan { undoes: index.get(), changes })))
 }
 
-/// The new entry has no metadata yet.
+/// The new entry has no metadata yet, except for its expiry.
 fn change_json(revert: &Revert, current: Option<&KeyEntry>) -> api::KeyChange {
+    let item = with_value(key_item(revert.key.as_bytes()), revert.value());
     api::KeyChange {
-        item: with_value(key_item(revert.key.as_bytes()), revert.value()),
+        item: api::Item { lease: revert.lease().map(|lease| lease.to_string()), ..item },
+        ttl_ms: revert.ttl_ms(),
         op: if revert.value().is_some() { "put" } else { "delete" }.to_owned(),
         prev: current.map(|entry| fields::item(&revert.key, entry)),
         ..api::KeyChange::default()

@@ -170,7 +170,7 @@ impl Feed for WatchFeed {
             let pieces = pieces.map_ok(move |items| {
                 items.into_iter().filter_map(HistoryItem::into_change).map(to_item).collect()
             });
-            return Ok((encoder.large_line(pieces.boxed()), Some(page.next)));
+            return Ok((encoder.large_line(pieces.boxed(), BTreeMap::new()), Some(page.next)));
         }
         let mut changes = page.changes;
         changes

@@ -157,7 +157,7 @@ mod tests {
     use bitacora_peer::envelope::{self, NodeIdentity};
     use bitacora_peer::{Message, Transport};
     use bitacora_state::State;
-    use bitacora_state::command::{Command, Precondition, Proposal};
+    use bitacora_state::command::{Annotation, Command, Precondition, Proposal};
     use bitacora_types::{ClusterId, Index, Key, NodeUrl, Position, RaftId, Term, Value};
     use openraft::network::RaftNetworkFactory;
     use tokio::time::Instant;
@@ -235,7 +235,16 @@ mod tests {
             let origin = "node1".parse().unwrap();
             let at = Position { term: Term::new(1), index: Index::new(index as u64) };
             state
-                .apply(at, Some(Proposal { wall_unix_ms: 0, origin, principal: None, command }))
+                .apply(
+                    at,
+                    Some(Proposal {
+                        wall_unix_ms: 0,
+                        origin,
+                        principal: None,
+                        annotation: Annotation::default(),
+                        command,
+                    }),
+                )
                 .unwrap();
         }
         let meta = SnapshotMeta { last_log_id: Some(log_id(1, 1)), ..SnapshotMeta::default() };

@@ -54,11 +54,15 @@ fn put_expiry(out: &mut BytesMut, expiry: TokenExpiry) {
 
 fn put_token(out: &mut BytesMut, token: &NewToken) {
     let NewToken { id, name, hash, rights, expiry } = token;
-    let Rights { read, write, metrics, admin } = rights;
     out.put_u64_le(id.get());
     put_text(out, name.as_str());
     out.put_slice(hash);
     put_expiry(out, *expiry);
+    put_rights(out, rights);
+}
+
+pub(crate) fn put_rights(out: &mut impl BufMut, rights: &Rights) {
+    let Rights { read, write, metrics, admin } = rights;
     out.put_u8(u8::from(*metrics));
     out.put_u8(u8::from(*admin));
     for prefixes in [read, write] {
@@ -70,18 +74,31 @@ fn put_token(out: &mut BytesMut, token: &NewToken) {
     }
 }
 
+/// Takes what [`put_rights`] has written from the beginning of `bytes`.
+pub(crate) fn get_rights(bytes: &mut &[u8]) -> Result<Rights, DecodeError> {
+    let mut input = Decoder(bytes);
+    let rights = input.rights()?;
+    *bytes = input.0;
+    Ok(rights)
+}
+
 impl Decoder<'_> {
     pub(super) fn read_new_token(&mut self) -> Result<NewToken, DecodeError> {
         let id = TokenId::new(self.u64("token id")?);
         let name = self.text("token name")?;
         let hash = self.array("token hash")?;
         let expiry = self.token_expiry()?;
-        let (metrics, admin) = (self.flag("right metrics")?, self.flag("right admin")?);
-        let (read, write) = (self.prefixes()?, self.prefixes()?);
-        let rights = Rights { read, write, metrics, admin };
-        let invalid = |source| DecodeError::Invalid { what: "token", source };
-        let rights = rights.validated().map_err(invalid)?;
-        Ok(NewToken { id, name, hash, rights, expiry })
+        Ok(NewToken { id, name, hash, rights: self.rights()?, expiry })
+    }
+
+    fn rights(&mut self) -> Result<Rights, DecodeError> {
+        let rights = Rights {
+            metrics: self.flag("right metrics")?,
+            admin: self.flag("right admin")?,
+            read: self.prefixes()?,
+            write: self.prefixes()?,
+        };
+        rights.validated().map_err(|source| DecodeError::Invalid { what: "token", source })
     }
 
     fn prefixes(&mut self) -> Result<Vec<Prefix>, DecodeError> {
