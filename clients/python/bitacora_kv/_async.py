@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import copy
 import random
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -11,11 +12,11 @@ from typing import Any, TypeVar
 import httpx
 
 from . import _http
-from ._cluster import Cluster, Page, Reply, Request, Steps, value_or_default
+from ._cluster import Cluster, Page, Reply, Request, Steps, log_query, value_or_default
 from ._errors import Conflict, Error
 from ._http import Options, Token
 from ._sessions import Blocks, Draft, Feed, Lease, Lock, Log, Watch, apply
-from ._values import At, Item, Receipt, Record, Value
+from ._values import At, Change, Item, Receipt, Record, Value, Version
 
 T = TypeVar("T")
 L = TypeVar("L", bound=Lease)
@@ -103,7 +104,7 @@ class AsyncClient:
         async for found in self._pages(partial(self._cluster.items, prefix, stale=stale, at=at)):
             yield found.key, found.value
 
-    def history(self, key: str) -> AsyncIterator[Item]:
+    def history(self, key: str) -> AsyncIterator[Version]:
         """Return the changes of a key that the nodes still keep, the newest first."""
         return self._pages(partial(self._cluster.history, key))
 
@@ -125,6 +126,27 @@ class AsyncClient:
         each together with its effect, and continues after it.
         """
         return self._follow(Log(self._cluster, prefix, from_index))
+
+    def records(
+        self,
+        prefix: str = "",
+        *,
+        author: str | None = None,
+        since: At | None = None,
+        until: At | None = None,
+    ) -> AsyncIterator[Record]:
+        """Return the records so far, the oldest first. With a prefix, only those that have it."""
+        return self._pages(partial(self._cluster.records, log_query(prefix, author, since, until)))
+
+    def with_message(self, message: str) -> "AsyncClient":
+        """Return a client whose writes have this reason. It uses the connections of this one."""
+        client = copy.copy(self)
+        client._cluster = self._cluster.with_message(message)
+        return client
+
+    async def plan_undo(self, index: int) -> tuple[Change, ...]:
+        """Return what `undo` would change, and change nothing."""
+        return await self._run(self._cluster.plan_undo(index))
 
     async def undo(self, index: int) -> Receipt:
         """Revert the write with this index. `Conflict` if one of its keys has changed since."""
@@ -188,7 +210,7 @@ class AsyncClient:
                     raise
             await asyncio.sleep(random.uniform(0, 0.05))
 
-    async def _pages(self, page: Callable[[Any], Steps[Page]]) -> AsyncIterator[Item]:
+    async def _pages(self, page: Callable[[Any], Steps[Page[T]]]) -> AsyncIterator[T]:
         cursor = None
         while True:
             items, cursor = await self._run(page(cursor))

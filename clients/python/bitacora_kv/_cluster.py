@@ -4,10 +4,13 @@ An operation is a generator: it yields requests, is sent the replies, and return
 `_sync` and `_async` send the requests.
 """
 
+import contextlib
+import copy
 import itertools
 import json
 import operator
 import random
+import re
 import time
 import uuid
 from collections.abc import Generator, Mapping
@@ -18,18 +21,25 @@ from urllib.parse import quote, urlencode
 from ._errors import Conflict, NotAllowed, NotApplied, Unknown
 from ._values import (
     At,
+    Change,
     Item,
     Json,
     Receipt,
+    Record,
     Value,
+    Version,
+    change,
     encode,
     item,
     key_bytes,
     key_fields,
+    moment,
     prefix_fields,
     put,
     read_query,
     receipt,
+    record,
+    version,
 )
 
 LOCAL = ["http://127.0.0.1:5000", "http://127.0.0.1:5001", "http://127.0.0.1:5002"]
@@ -51,6 +61,8 @@ ERROR_TYPES = {
 """Subclasses of `NotApplied`, by error code."""
 PAGE_SIZE = 1000
 """Keys per response."""
+MESSAGE_MAX_BYTES = 255
+CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 MISSING: Any = object()
 
 T = TypeVar("T")
@@ -81,10 +93,14 @@ class Reply:
     why: str = ""
     was_sent: bool = True
     """The node may have received the request."""
+    page: Json | None = None
+    """Of a page of the log: `next_index` and `has_more`."""
 
     def document(self) -> Json | None:
         """Return the JSON object of a node. A proxy or another program gives None."""
         try:
+            if self.page is not None:
+                return self.page | {"lines": [json.loads(it) for it in self.body.splitlines()]}
             document = json.loads(self.body)
         except (ValueError, RecursionError):
             return None
@@ -104,8 +120,8 @@ class Reply:
 
 
 Steps: TypeAlias = Generator[Request, Reply, T]
-Page: TypeAlias = tuple[list[Item], Any]
-"""Some items, and where the next page begins. None: there is no next page."""
+Page: TypeAlias = tuple[list[T], Any]
+"""Some elements, and where the next page begins. None: there is no next page."""
 
 
 class Cluster:
@@ -114,6 +130,7 @@ class Cluster:
     def __init__(self, urls: list[str], timeout: float) -> None:
         self.urls = urls
         self.timeout = timeout
+        self._message: str | None = None
         self._first = random.randrange(len(urls))
         self._attempt_timeout, self._adapted_at = PATIENCE, 0.0
 
@@ -121,6 +138,14 @@ class Cluster:
     def url(self) -> str:
         """The node that is tried first: the last one that has served a request."""
         return self.urls[self._first]
+
+    def with_message(self, message: str) -> "Cluster":
+        """Return a copy whose writes have this message."""
+        if len(message.encode()) > MESSAGE_MAX_BYTES or CONTROL_CHARACTER.search(message):
+            raise ValueError(f"a message is one line of at most {MESSAGE_MAX_BYTES} bytes in UTF-8")
+        cluster = copy.copy(self)
+        cluster._message = message.strip()
+        return cluster
 
     def skip(self, url: str) -> None:
         """Try another node first from now on."""
@@ -155,6 +180,8 @@ class Cluster:
         deadline = time.monotonic() + delay + self.timeout
         write = uuid.uuid4().hex
         headers = {**(headers or {}), **({"Idempotency-Key": write} if is_write else {})}
+        if self._message and method != "GET":
+            headers["Bitacora-Message"] = self._message
         is_adaptive, attempt_timeout = (
             attempt_timeout is None,
             attempt_timeout or self._adapt_timeout(0),
@@ -236,7 +263,7 @@ class Cluster:
         stale: bool,
         at: At | None,
         keys_only: bool = False,
-    ) -> Steps[Page]:
+    ) -> Steps[Page[Item]]:
         """Read some of the keys with a prefix. With `at`, all pages have the index of the first."""
         start, at = cursor or ("", at)
         query = {"prefix": key_bytes(prefix), "limit": PAGE_SIZE, "cursor": start}
@@ -245,12 +272,22 @@ class Cluster:
         start, at = response["next_cursor"], None if at is None else response["index"]
         return [item(found) for found in response["items"]], None if start is None else (start, at)
 
-    def history(self, key: str, before: int | None) -> Steps[Page]:
+    def history(self, key: str, before: int | None) -> Steps[Page[Version]]:
         """Read some of the changes of a key, the newest first."""
         query = {"limit": PAGE_SIZE} if before is None else {"limit": PAGE_SIZE, "before": before}
         response = yield from self.request("GET", f"/v1/history/{quote_key(key)}", query)
-        changes = [item(change, change["index"]) for change in response["changes"]]
-        return changes, response["next_before"]
+        return [version(it) for it in response["changes"]], response["next_before"]
+
+    def records(self, query: Json, start: int | None) -> Steps[Page[Record]]:
+        """Read some of the records that `query` selects, the oldest first."""
+        # The node that serves this read has all records so far, and gets the next request.
+        with contextlib.suppress(NotAllowed):
+            barrier = {"prefix": query["prefix"], "limit": 1, "keys_only": "true"}
+            yield from self.request("GET", "/v1/kv", barrier)
+        query = query | {"limit": PAGE_SIZE} | ({} if start is None else {"from": start})
+        response = yield from self.request("GET", "/v1/log", query)
+        records = [record(line) for line in response["lines"]]
+        return records, response["next_index"] if response["has_more"] else None
 
     def commit(self, conditions: list[Json], operations: list[Json]) -> Steps[Json]:
         """Apply all operations if all conditions hold. Return the receipt."""
@@ -304,6 +341,12 @@ class Cluster:
         path = f"/v1/log/{operator.index(index)}/undo"
         return receipt((yield from self.request("POST", path, is_write=True)))
 
+    def plan_undo(self, index: int) -> Steps[tuple[Change, ...]]:
+        """Return what an undo would change."""
+        path = f"/v1/log/{operator.index(index)}/undo"
+        response = yield from self.request("POST", path, {"dry_run": "true"})
+        return tuple(change(it, 0) for it in response["changes"])
+
     def cancel(self, write: str) -> Steps[bool]:
         """Make sure that a write does not happen later. Return whether it has changed nothing."""
         try:
@@ -312,6 +355,14 @@ class Cluster:
             raise Unknown(f"the write may still have been applied: {error}", write) from error
         # A transaction is `applied` also if its conditions were false. Then it changed nothing.
         return response["state"] != "applied" or response.get("succeeded") is False
+
+
+def log_query(prefix: str, author: str | None, since: At | None, until: At | None) -> Json:
+    """Return the parameters that select records."""
+    bounds = {
+        name: moment(at) for name, at in [("since", since), ("until", until)] if at is not None
+    }
+    return {"prefix": key_bytes(prefix)} | bounds | ({} if author is None else {"author": author})
 
 
 def value_or_default(found: Item, default: Any) -> Any:

@@ -94,7 +94,7 @@ def arguments(request: Request) -> dict[str, Any]:
     return {
         "method": request.method,
         "url": request.url,
-        "headers": request.headers,
+        "headers": httpx.Headers(request.headers, encoding="utf-8"),
         "content": request.body,
         "timeout": request.timeout,
     }
@@ -107,7 +107,14 @@ def is_stream(response: httpx.Response) -> bool:
 
 def reply(response: httpx.Response) -> Reply:
     """Convert a node's response. Its body must have been read."""
-    return Reply(response.status_code, response.content, "bitacora-node" in response.headers)
+    headers = response.headers
+    page = None
+    if "bitacora-next-index" in headers:
+        page = {
+            "next_index": headers["bitacora-next-index"],
+            "has_more": headers.get("bitacora-has-more") == "true",
+        }
+    return Reply(response.status_code, response.content, "bitacora-node" in headers, page=page)
 
 
 def no_reply(error: httpx.HTTPError) -> Reply:

@@ -1,6 +1,7 @@
 """The blocking client."""
 
 import contextlib
+import copy
 import os
 import random
 import threading
@@ -12,11 +13,11 @@ from typing import Any, TypeVar
 import httpx
 
 from . import _http
-from ._cluster import MISSING, Cluster, Page, Reply, Request, Steps, value_or_default
+from ._cluster import MISSING, Cluster, Page, Reply, Request, Steps, log_query, value_or_default
 from ._errors import Conflict, Error
 from ._http import Options, Token
 from ._sessions import Blocks, Draft, Feed, Lease, Lock, Log, Watch, apply
-from ._values import At, Item, Receipt, Record, Value
+from ._values import At, Change, Item, Receipt, Record, Value, Version
 
 T = TypeVar("T")
 L = TypeVar("L", bound=Lease)
@@ -146,7 +147,7 @@ class Client:
         found = self._pages(partial(self._cluster.items, prefix, stale=stale, at=at))
         return ((item.key, item.value) for item in found)
 
-    def history(self, key: str) -> Iterator[Item]:
+    def history(self, key: str) -> Iterator[Version]:
         """Return the changes of a key that the nodes still keep, the newest first."""
         return self._pages(partial(self._cluster.history, key))
 
@@ -165,6 +166,27 @@ class Client:
         each together with its effect, and continues after it.
         """
         return self._follow(Log(self._cluster, prefix, from_index))
+
+    def records(
+        self,
+        prefix: str = "",
+        *,
+        author: str | None = None,
+        since: At | None = None,
+        until: At | None = None,
+    ) -> Iterator[Record]:
+        """Return the records so far, the oldest first. With a prefix, only those that have it."""
+        return self._pages(partial(self._cluster.records, log_query(prefix, author, since, until)))
+
+    def with_message(self, message: str) -> "Client":
+        """Return a client whose writes have this reason. It uses the connections of this one."""
+        client = copy.copy(self)
+        client._cluster = self._cluster.with_message(message)
+        return client
+
+    def plan_undo(self, index: int) -> tuple[Change, ...]:
+        """Return what `undo` would change, and change nothing."""
+        return self._run(self._cluster.plan_undo(index))
 
     def undo(self, index: int) -> Receipt:
         """Revert the write with this index. `Conflict` if one of its keys has changed since."""
@@ -233,7 +255,7 @@ class Client:
                     raise
             time.sleep(random.uniform(0, 0.05))
 
-    def _pages(self, page: Callable[[Any], Steps[Page]]) -> Iterator[Item]:
+    def _pages(self, page: Callable[[Any], Steps[Page[T]]]) -> Iterator[T]:
         cursor = None
         while True:
             items, cursor = self._run(page(cursor))

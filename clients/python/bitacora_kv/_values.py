@@ -28,6 +28,14 @@ class Item:
     exists: bool = True
 
 
+@dataclass(frozen=True, kw_only=True)
+class Version(Item):
+    """A key after one of its changes, with the author and the time of that change."""
+
+    author: str
+    time: datetime
+
+
 @dataclass(frozen=True)
 class Change:
     """What a write did to a key."""
@@ -48,6 +56,8 @@ class Record:
     outcome: str = ""
     """`applied`, `rejected` or `duplicate`. Only an applied record has changes."""
     changes: tuple[Change, ...] = ()
+    message: str | None = None
+    """The reason that the author has given."""
 
 
 @dataclass(frozen=True)
@@ -83,11 +93,16 @@ def receipt(document: Json) -> Receipt:
 def read_query(stale: bool, at: At | None) -> Json:
     """Return the parameters of a read."""
     query: Json = {"consistency": "stale"} if stale else {}
+    return query if at is None else query | {"at": moment(at)}
+
+
+def moment(at: At) -> int | str:
+    """Return a point in the history as a parameter."""
     if isinstance(at, datetime):
-        return query | {"at": at.astimezone(timezone.utc).isoformat()}
+        return at.astimezone(timezone.utc).isoformat()
     if isinstance(at, timedelta):
-        return query | {"at": f"{at // timedelta(milliseconds=1)}ms"}
-    return query if at is None else query | {"at": at}
+        return f"{at // timedelta(milliseconds=1)}ms"
+    return at
 
 
 def prefix_fields(prefix: str) -> Json:
@@ -139,12 +154,30 @@ def record(document: Json) -> Record:
     index = document["index"]
     if "kind" not in document:
         return Record(index, "bookmark")
-    changes = tuple(_change(change, index) for change in document.get("changes", []))
-    time = datetime.fromtimestamp(document["time_ms"] / 1000, timezone.utc)
-    return Record(index, document["kind"], time, document["author"], document["outcome"], changes)
+    changes = tuple(change(it, index) for it in document.get("changes", []))
+    return Record(
+        index,
+        document["kind"],
+        _time(document),
+        document["author"],
+        document["outcome"],
+        changes,
+        document.get("message"),
+    )
 
 
-def _change(document: Json, index: int) -> Change:
+def version(document: Json) -> Version:
+    """Parse a change in the history of a key."""
+    after = item(document, document["index"])
+    return Version(**vars(after), author=document["author"], time=_time(document))
+
+
+def _time(document: Json) -> datetime:
+    return datetime.fromtimestamp(document["time_ms"] / 1000, timezone.utc)
+
+
+def change(document: Json, index: int) -> Change:
+    """Parse what the write at `index` does to a key."""
     after = item(document, index)
     missing = Item(after.key, None, 0, exists=False)
     return Change(item(document["prev"]) if "prev" in document else missing, after)

@@ -272,6 +272,24 @@ def test_the_log_yields_whole_records_and_a_write_can_be_undone(kv: Client) -> N
     assert (undo.kind, kv["price"]) == ("undo", 10)
 
 
+def test_the_records_say_who_has_changed_a_key_and_why(
+    kv: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("bitacora_kv._cluster.PAGE_SIZE", 2)
+    first = kv.put("tea", 10).index
+    kv.with_message("¿más caro?")["tea"] = 11
+    wrong = kv.put("tea", 12).index
+    records = list(kv.records("tea", since=first, author="system:anonymous"))
+    assert [it.message for it in records] == [None, "¿más caro?", None]
+    assert not list(kv.records("tea", since=first, author="ana"))
+    newest = next(kv.history("tea"))
+    assert (newest.value, newest.author, newest.time) == (12, "system:anonymous", records[2].time)
+    assert [(it.before.value, it.after.value) for it in kv.plan_undo(wrong)] == [(12, 11)]
+    assert kv["tea"] == 12
+    with pytest.raises(ValueError, match="one line"):
+        kv.with_message("a\nb")
+
+
 def test_the_asynchronous_client_does_the_same(kv: Client, cluster: Cluster) -> None:
     async def change(t: bitacora_kv.AsyncTransaction) -> str:
         t["a"] = await t.get("a") + 1
