@@ -39,6 +39,8 @@ export interface Request {
     path: string;
     headers?: Record<string, string>;
     body?: string;
+    /** The reason for a write. */
+    message?: string;
 }
 
 /** An error response. Status 0 means that there was no response. */
@@ -62,11 +64,19 @@ export const toProblem = (error: unknown): Problem =>
 export const isAuthError = (problem?: Problem) =>
     problem?.status === 401 || problem?.status === 403;
 
+/** `fetch` takes one character for each byte of a header. */
+const messageHeader = (message?: string) =>
+    message ? { 'Bitacora-Message': String.fromCharCode(...fromText(message)) } : undefined;
+
 /** Sends a request. Throws unless the status is a success. */
 export async function send(request: Request, signal = AbortSignal.timeout(TIMEOUT_MS)) {
     const response = await fetch((request.origin ?? origin) + request.path, {
         method: request.method,
-        headers: { ...request.headers, ...(token && { Authorization: `Bearer ${token}` }) },
+        headers: {
+            ...request.headers,
+            ...messageHeader(request.message),
+            ...(token && { Authorization: `Bearer ${token}` }),
+        },
         // With a string, the browser would add a content type, and the node would store it.
         body: request.body === undefined ? undefined : fromText(request.body),
         cache: 'no-store',

@@ -152,3 +152,8 @@ export function Form({ submit, children }: { submit: () => void; children: Compo
         </form>
     );
 }
+
+/** The reason for the next write. */
+export const MessageField = (props: { value: string; set: (text: string) => void }) => (
+    <Field label={t('Reason (optional)', 'Motivo (opcional)')} {...props} />
+);

@@ -5,7 +5,7 @@ import type { Change, History, Item, Page, Token, Write } from './types';
 import { fetchJson, lines, send, token, useAction, usePolling, withTimeout } from './api';
 import { preview, type Bytes, percentEncode, fromHex, fromText, decodeKey } from './bytes';
 import { fromBase64, toBase64, toHex, toText, decodeValue, sanitize } from './bytes';
-import { Choice, Field, Form, ErrorNotice } from './components';
+import { Choice, Field, Form, ErrorNotice, MessageField } from './components';
 import { formatDateTime, count, size, t } from './i18n';
 import { currentParams, toHash } from './location';
 
@@ -262,11 +262,12 @@ function List({ prefix, browse, open }: BrowserProps & { open: (key: Bytes) => v
 function NewKey({ prefix, show, open }: Props & { prefix: string; open: (key: Bytes) => void }) {
     const [key, setKey] = useState(prefix);
     const [value, setValue] = useState('');
+    const [message, setMessage] = useState('');
     const [exists, setExists] = useState(false);
     const action = useAction();
     const create = async () => {
         const body = JSON.stringify({ if: [{ key, exists: false }], then: [{ key, value }] });
-        const request = { method: 'POST', path: '/v1/txn', body } as const;
+        const request = { method: 'POST', path: '/v1/txn', body, message } as const;
         const receipt = await fetchJson<Write & { succeeded: boolean }>(request);
         setExists(!receipt.succeeded);
         if (!receipt.succeeded) return;
@@ -279,6 +280,7 @@ function NewKey({ prefix, show, open }: Props & { prefix: string; open: (key: By
             <Form submit={() => action.run(create)}>
                 <Field label={t('Key', 'Clave')} required value={key} set={setKey} />
                 <Field label={t('Value', 'Valor')} rows={6} value={value} set={setValue} />
+                <MessageField value={message} set={setMessage} />
                 <button class="main">{t('Create', 'Crear')}</button>
             </Form>
             <ErrorNotice problem={action.problem} isWrite />
@@ -356,6 +358,7 @@ function Key({ name, show }: Props & { name: Bytes }) {
     const [draft, setDraft] = useState<{ base: Item; text: string; isHex: boolean }>();
     const [refusal, setRefusal] = useState<'changed' | 'hex'>();
     const [ownIndex, setOwnIndex] = useState<number>();
+    const [message, setMessage] = useState('');
     const [restored, setRestored] = useState<Item>();
     const action = useAction();
     const heading = useRef<HTMLHeadingElement>(null);
@@ -382,10 +385,12 @@ function Key({ name, show }: Props & { name: Bytes }) {
                 method: 'POST',
                 path: '/v1/txn',
                 body,
+                message,
             });
             setRefusal(receipt.succeeded ? undefined : 'changed');
             if (!receipt.succeeded) return;
             setDraft(undefined);
+            setMessage('');
             setBefore(undefined);
             setOwnIndex(receipt.index);
             show(receipt);
@@ -451,6 +456,7 @@ function Key({ name, show }: Props & { name: Bytes }) {
                         value={draft.text}
                         set={(text) => setDraft({ ...draft, text })}
                     />
+                    <MessageField value={message} set={setMessage} />
                     <button class="main">{t('Save', 'Guardar')}</button>
                     <button
                         type="button"
@@ -470,6 +476,7 @@ function Key({ name, show }: Props & { name: Bytes }) {
                         />
                         <Value item={item} view={view} />
                         <div class="row">
+                            <MessageField value={message} set={setMessage} />
                             <button onClick={() => edit(item)}>{t('Edit', 'Editar')}</button>
                             <button onClick={() => restore(undefined)}>
                                 {t('Delete', 'Borrar')}

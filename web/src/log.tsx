@@ -1,10 +1,10 @@
 // The logbook: who changed what and when, the newest first, and one record with its diff and Undo.
 
 import { useEffect, useState } from 'preact/hooks';
-import type { Change, Item, LogRecord, Pair, Write } from './types';
+import type { Change, Item, LogRecord, Pair, Token, Write } from './types';
 import { fetchJson, send, sleep, toProblem, useAction, usePolling, withTimeout } from './api';
 import { preview, fromText, toText, decodeKey, sanitize } from './bytes';
-import { Field, ErrorNotice, Select } from './components';
+import { Field, ErrorNotice, MessageField, Select } from './components';
 import { changedFields, describeBinary, Diff, excerpts } from './diff';
 import { formatDateTime, formatList, t } from './i18n';
 import { currentParams, type Params, replaceHash, toHash, toQuery } from './location';
@@ -16,6 +16,7 @@ const DIFFS_SHOWN = 50;
 /** A line shows this many fields of a key, and this many characters of each value. */
 const FIELDS_SHOWN = 3;
 const CHARS_SHOWN = 60;
+const RIGHTS_CHARS_SHOWN = 2000;
 const KINDS =
     'write undo expiry lease compaction discard retention cancel upgrade token leader membership';
 const OUTCOMES = 'applied rejected duplicate';
@@ -220,6 +221,13 @@ function describeAction(record: LogRecord) {
     return kinds[kind] ?? [kind, action, name].filter(Boolean).join(' ');
 }
 
+function describeRights({ admin, metrics, read = [], write = [] }: Token) {
+    const keys = (right: string, prefixes: typeof read) =>
+        prefixes.map((it) => `${right} ${typeof it === 'string' ? it : `base64:${it.base64}`}*`);
+    const rights = [...keys('read', read), ...keys('write', write), metrics && 'metrics'];
+    return admin ? 'admin' : rights.filter(Boolean).join(', ');
+}
+
 function describeOutcome({ outcome, reason, duplicate_of: first, kind, changes }: LogRecord) {
     if (outcome === 'rejected') return t(`rejected: ${reason}`, `rechazada: ${reason}`);
     if (outcome === 'duplicate') return t(`duplicate of ${first}`, `repite el ${first}`);
@@ -241,10 +249,22 @@ function Summary({ row }: { row: Row }) {
         <>
             <div class="hint">
                 {formatDateTime(row.time_ms)} · <bdi>{row.author}</bdi>
+                {row.message && (
+                    <>
+                        {' '}
+                        ·{' '}
+                        <q>
+                            <bdi>{sanitize(row.message, Infinity)}</bdi>
+                        </q>
+                    </>
+                )}
             </div>
             <div>
                 <strong>{describeOutcome(row)}</strong> {describeAction(row)}
             </div>
+            {row.token && (
+                <div class="data">{sanitize(describeRights(row.token), RIGHTS_CHARS_SHOWN)}</div>
+            )}
             {row.keys?.map((pair) => (
                 <div class="data">
                     <KeyLink pair={pair} />
@@ -254,8 +274,21 @@ function Summary({ row }: { row: Row }) {
     );
 }
 
-const More = ({ row: { more } }: { row: Row }) =>
-    more > 0 ? <div class="hint">{t(`and ${more} more`, `y ${more} más`)}</div> : null;
+function More({ row: { more, other_keys: others } }: { row: Row }) {
+    return (
+        <>
+            {more > 0 && <div class="hint">{t(`and ${more} more`, `y ${more} más`)}</div>}
+            {others && (
+                <div class="hint">
+                    {t(
+                        `other keys in this write: ${others}`,
+                        `otras claves en esta escritura: ${others}`,
+                    )}
+                </div>
+            )}
+        </>
+    );
+}
 
 function ChangeLine({ change }: { change: Change }) {
     const head = (
@@ -306,6 +339,7 @@ async function readRecord(index: number, signal: AbortSignal): Promise<LogRecord
 function RecordPage({ index, show }: Props & { index: number }) {
     // Null if the node does not show it.
     const [row, setRow] = useState<Row | null>();
+    const [message, setMessage] = useState('');
     const [undoneAt, setUndoneAt] = useState<number>();
     const action = useAction();
     const poll = async (signal: AbortSignal, onSuccess: () => void) => {
@@ -316,7 +350,11 @@ function RecordPage({ index, show }: Props & { index: number }) {
     };
     const problem = usePolling(poll, POLL_INTERVAL_MS, []);
     const undo = async () => {
-        const receipt = await fetchJson<Write>({ method: 'POST', path: `/v1/log/${index}/undo` });
+        const receipt = await fetchJson<Write>({
+            method: 'POST',
+            path: `/v1/log/${index}/undo`,
+            message,
+        });
         setUndoneAt(receipt.index);
         show(receipt);
     };
@@ -345,6 +383,7 @@ function RecordPage({ index, show }: Props & { index: number }) {
             {row && <More row={row} />}
             {Boolean(row?.changes?.length) && undoneAt === undefined && (
                 <div class="row">
+                    <MessageField value={message} set={setMessage} />
                     <button onClick={() => action.run(undo)}>{t('Undo', 'Deshacer')}</button>
                 </div>
             )}

@@ -113,6 +113,10 @@ export interface History {
 export interface LogRecord {
     /** In a summary: how many more keys or changes it has. */
     omitted?: number;
+    /** How many of its keys the filters have left out. */
+    other_keys?: number;
+    message?: string;
+    token?: Token;
     index: number;
     term: number;
     time_ms: number;
@@ -134,7 +138,9 @@ export interface LogRecord {
 
 export interface Token {
     admin: boolean;
+    metrics?: boolean;
     read?: (string | { base64: string })[];
+    write?: (string | { base64: string })[];
 }
 
 export interface Finding {
