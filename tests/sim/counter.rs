@@ -1,6 +1,7 @@
 //! The counter workload: each increment has an idempotency key, and is retried at random nodes
 //! until its outcome is known or it is cancelled. At the end, each increment that was not cancelled
-//! must have been applied exactly once. Some increments are undone, with the same retries.
+//! must have been applied exactly once. Some increments are undone, the newest first and
+//! with the same retries.
 
 use std::time::Duration;
 
@@ -16,20 +17,25 @@ use crate::host::derive_seed;
 /// The key of the counter. No other client changes it.
 pub const KEY: &str = "count";
 
+/// The message of the addition with this idempotency key.
+pub fn message(id: &str) -> String {
+    format!("addition {id}")
+}
+
 /// A client that counts.
 pub struct CounterClient {
     clients: ClientContext,
     random: StdRng,
     /// The id of the last addition.
     id: u64,
-    /// The number of additions that were done.
-    applied: u64,
+    /// The indexes of the additions that were applied and not undone.
+    applied: Vec<u64>,
 }
 
 impl CounterClient {
     pub fn new(clients: &ClientContext) -> Self {
         let random = StdRng::seed_from_u64(derive_seed(clients.plan.seed, 0x636f_756e_7400));
-        Self { clients: clients.clone(), random, id: 0, applied: 0 }
+        Self { clients: clients.clone(), random, id: 0, applied: Vec::new() }
     }
 
     /// Counts until the clients must stop, and finishes the last addition. Returns the number that
@@ -40,13 +46,14 @@ impl CounterClient {
             tokio::time::sleep(Duration::from_millis(pause)).await;
             self.add().await;
         }
-        self.applied
+        self.applied.len() as u64
     }
 
     async fn add(&mut self) {
         self.id += 1;
         let add = Request::post(format!("/v1/kv/{KEY}?op=add&timeout=900ms"))
             .header("idempotency-key", self.id.to_string())
+            .header("bitacora-message", message(&self.id.to_string()))
             .body(Bytes::new())
             .unwrap();
         if self.random.random_range(0..4) == 0 {
@@ -65,20 +72,26 @@ impl CounterClient {
             }
         }
         let (status, receipt) = self.clients.send_with_retry(&mut self.random, &add).await;
-        if status == 200 && receipt["value"] == self.applied + 1 {
-            self.applied += 1;
-        } else {
-            return self.report_violation(status, &receipt);
+        match receipt["index"].as_u64() {
+            Some(index) if status == 200 && receipt["value"] == self.applied.len() + 1 => {
+                self.applied.push(index);
+            }
+            _ => return self.report_violation(status, &receipt),
         }
-        if self.random.random_range(0..4) == 0 {
-            self.undo(&receipt["index"]).await;
+        if self.random.random_range(0..4) == 0
+            && self.undo().await
+            && self.random.random()
+            && self.undo().await
+        {
+            self.clients.net.count("undos_stepped_back");
         }
     }
 
-    /// The next addition shows whether the response was true.
-    async fn undo(&mut self, index: &Value) {
+    /// Whether it has undone the newest addition. The next one shows whether that is true.
+    async fn undo(&mut self) -> bool {
+        let Some(&index) = self.applied.last() else { return false };
         let undo = Request::post(format!("/v1/log/{index}/undo?timeout=900ms"))
-            .header("idempotency-key", format!("undo-{}", self.id))
+            .header("idempotency-key", format!("undo-{}-{index}", self.id))
             .body(Bytes::new())
             .unwrap();
         if self.random.random() {
@@ -88,14 +101,16 @@ impl CounterClient {
         }
         match self.clients.send_with_retry(&mut self.random, &undo).await {
             (200, _) => {
-                self.applied -= 1;
+                self.applied.pop();
                 self.clients.net.count("writes_undone");
+                return true;
             }
             // The record was pruned, now or at an earlier attempt.
             (410, _) => {}
             (409, body) if body["detail"].to_string().contains("an earlier attempt") => {}
             (status, body) => self.report_violation(status, &body),
         }
+        false
     }
 
     fn report_violation(&self, status: u16, body: &Value) {

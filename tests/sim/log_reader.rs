@@ -13,6 +13,7 @@ use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::client::ClientContext;
+use crate::counter;
 use crate::host::derive_seed;
 use crate::net::SimResponse;
 
@@ -153,6 +154,12 @@ impl LogReader {
         }
         if record.outcome != "applied" && !record.changes.is_empty() || record.time_ms == 0 {
             self.report_violation(&format!("a record is not valid: {text:.300}"));
+        }
+        let is_addition =
+            record.kind == "write" && record.changes.iter().any(|it| it.item.key == counter::KEY);
+        if is_addition && record.message != record.idempotency_key.as_deref().map(counter::message)
+        {
+            self.report_violation(&format!("a record lacks its message: {text:.300}"));
         }
         if record.outcome == "applied" && self.is_repeated(record) {
             self.report_violation(&format!("a write has two applied records: {text:.300}"));

@@ -78,6 +78,7 @@ const REQUIRED_COUNTERS: [&str; 60] = [
     "large messages",
     "discards",
     "writes_undone",
+    "undos_stepped_back",
     "value_cache_misses",
     "damaged_tables_replaced",
     "old_documents_read",
