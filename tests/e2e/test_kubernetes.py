@@ -105,16 +105,54 @@ def test_a_client_without_a_certificate_reads_nothing(local):
     assert refused.returncode and not refused.stdout
 
 
+def store_cli(local):
+    """The command line for the datastore of Kubernetes."""
+    token = local.sh("bitacora secret admin-token store.secret").strip()
+    variables = (
+        f"BITACORA_URL={local.endpoints()[0]} BITACORA_CA_FILE=ca.crt BITACORA_TOKEN={token}"
+    )
+    return f"on control env {variables} bitacora"
+
+
+def test_one_rollback_brings_back_a_deleted_namespace(local):
+    use_bitacora(local)
+    migration = (ROOT / "docs/guides/migration.md").read_text()
+    (commands,) = re.findall(r"```sh\n(bitacora log /registry/namespaces.*?)```", migration, re.S)
+    find, rollback = commands.replace("bitacora ", f"{store_cli(local)} ").split("\n", 1)
+    for name in ("shop", "shop-test"):
+        local.sh(f"""
+            kubectl create namespace {name}
+            kubectl -n {name} create secret generic db --from-literal password=first
+            kubectl -n {name} create deployment web --image busybox:1.37 -- sleep inf
+            kubectl -n {name} rollout status deployment/web --timeout 5m
+        """)
+    secret = local.get("-n shop secret db")
+    local.sh("kubectl delete namespace shop --timeout 5m")
+    local.sh("""kubectl -n shop-test patch secret db -p '{"stringData":{"password":"second"}}'""")
+    other = local.get("-n shop-test secrets,deployments,pods")["items"]
+
+    _, deletion, *_ = map(json.loads, local.sh(f"{find} -o json").splitlines())
+    local.sh(f"INDEX={deletion['index']}\n{rollback.strip()} --yes")
+
+    assert local.get("namespace shop")["status"]["phase"] == "Active"
+    restored = local.get("-n shop secret db")
+    assert restored["data"] == secret["data"]
+    assert restored["metadata"]["uid"] == secret["metadata"]["uid"]
+    local.wait("kubectl -n shop exec deployment/web -- true")
+    assert local.get("-n shop-test secrets,deployments,pods")["items"] == other
+    last = local.sh(f"{store_cli(local)} log /registry/namespaces/shop -n 1 -o json")
+    whole = local.sh(f"{store_cli(local)} log --from {json.loads(last)['index']} -n 1 -o json")
+    keys = [change["key"] for change in json.loads(whole)["changes"]]
+    assert all("shop" in key.split("/")[2:] for key in keys), keys
+    local.sh("kubectl delete namespace shop shop-test --wait=false")
+
+
 def test_a_deleted_configmap_is_found_after_a_compaction_and_put_back(local):
     use_bitacora(local)
     local.sh("kubectl create configmap prices --from-literal coffee=3")
     local.sh("kubectl delete configmap prices")
     local.sh(local.etcdctl(f"compact {local.store_status(0)['header']['revision']}"))
-    token = local.sh("bitacora secret admin-token store.secret").strip()
-    variables = (
-        f"BITACORA_URL={local.endpoints()[0]} BITACORA_CA_FILE=ca.crt BITACORA_TOKEN={token}"
-    )
-    bitacora = f"on control env {variables} bitacora"
+    bitacora = store_cli(local)
     log = local.sh(f"{bitacora} log /registry/configmaps/default/prices -o json")
     deletion = json.loads(log.splitlines()[-1])
     assert deletion["changes"][0]["op"] == "delete" and deletion["author"].startswith("cert:")
