@@ -1,5 +1,5 @@
 //! Upgrades from earlier releases, and data directories in a format that this release cannot read.
-//! The simulator tests that a leader does not upgrade the format before the members read it.
+//! The simulator tests that a leader does not upgrade the format before all members read it.
 
 use std::fs;
 

@@ -493,12 +493,12 @@ impl Client {
         let url = format!("{url}{}", request.target());
         let mut builder = self.http.request(request.method.clone(), url);
         for (name, value) in &request.headers {
-            builder = builder.header(*name, value);
+            builder = builder.header(*name, value.as_bytes());
         }
         if let Some(message) = &self.message
             && request.method != Method::GET
         {
-            builder = builder.header("Bitacora-Message", message);
+            builder = builder.header("Bitacora-Message", message.as_bytes());
         }
         if let Some(bytes) = &request.body {
             // Without this header, the node would think that an empty value was forgotten.

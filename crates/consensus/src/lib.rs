@@ -19,7 +19,7 @@
 //! | `context` | clock, disk, transport, tasks and metrics, for all directories |
 //! | `control` | RPCs between nodes outside of raft |
 //! | `lease_handover` | the remaining TTLs of leases, from one leader to the next |
-//! | `upgrade` | newer formats of entries, once the members know them |
+//! | `upgrade` | newer formats of entries, once all members know them |
 //! | `monitor` | metrics, log lines about the leader, and when a snapshot is due |
 //! | `repair` | scrubs the tables, and repairs them from other members |
 //! | `fuzzing` | what the fuzzer checks |

@@ -1,4 +1,4 @@
-//! Upgrades the format of the entries when the members know a newer one.
+//! Upgrades the format of the entries when all members know a newer one.
 //!
 //! A node stops at an entry that it cannot decode. So during a rolling upgrade, new commands are
 //! refused until the last member runs the new release. Until then, each member can go back to the
@@ -10,15 +10,13 @@
 //! - A command of a newer format is proposed only after an `Upgrade` to this format was
 //!   applied. Retention is the exception: a member that is down must not let the history grow
 //!   without limit, so it waits long only for members that have reported an older format.
-//! - An `Upgrade` is proposed only if a majority of the voters has reported that it supports the
-//!   format, and each other member, learners too, has done so or has never responded to this leader.
-//!   Otherwise a member that is down would keep a new cluster from using the format.
+//! - An `Upgrade` is proposed only after each member, learners too, has reported that it
+//!   supports the format.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bitacora_state::StateView;
-use bitacora_state::command::{Annotation, Command, Format, Proposal};
+use bitacora_state::command::{Command, Format, Proposal};
 use bitacora_types::{NodeName, RaftId};
 use tokio::time::Instant;
 
@@ -74,7 +72,7 @@ impl Consensus {
         self.raft.with_state(StateView::format) >= format
     }
 
-    /// Whether no member blocks an upgrade to `format`.
+    /// Whether all members have reported that they support `format`.
     fn all_members_support(&self, format: Format) -> bool {
         let (outdated, unresponsive) = self.members_blocking_upgrade(format);
         outdated.is_empty() && unresponsive.is_empty()
@@ -92,38 +90,24 @@ impl Consensus {
             wall_unix_ms: context.os.clock.wall_unix_ms(),
             origin: context.name.clone(),
             principal: None,
-            annotation: Annotation::default(),
             command: Command::Upgrade { format },
         };
         self.propose(&proposal, None).await?;
-        tracing::info!(event = "upgraded", format = format.get(), "the cluster uses a new format");
+        tracing::info!(event = "upgraded", format = format.get(), "all members know a new format");
         Ok(())
     }
 
-    /// The members that do not support the format, and those whose report is needed and missing.
+    /// The members that do not support the format, and those that have not reported theirs.
     fn members_blocking_upgrade(&self, format: Format) -> (Vec<NodeName>, Vec<NodeName>) {
-        let membership = self.raft.effective_membership();
-        let members = membership.membership();
+        let members = self.raft.effective_membership();
         let me = self.raft.context().me.node.get();
-        let followers = self.raft.followers();
-        let mut supporting = BTreeSet::from([me]);
-        let mut outdated = Vec::new();
-        let mut unresponsive = Vec::new();
-        let mut down = Vec::new();
-        for (id, member) in members.nodes().filter(|(id, _)| **id != me) {
-            match followers.last_format(RaftId::new(*id)) {
-                Some(known) if known >= format => {
-                    supporting.insert(*id);
-                }
+        let (mut outdated, mut unresponsive) = (Vec::new(), Vec::new());
+        for (id, member) in members.membership().nodes().filter(|(id, _)| **id != me) {
+            match self.raft.followers().supported_format(RaftId::new(*id)) {
+                Some(known) if known >= format => {}
                 Some(_) => outdated.push(member.name.clone()),
-                None if followers.was_polled(RaftId::new(*id)) => down.push(member.name.clone()),
                 None => unresponsive.push(member.name.clone()),
             }
-        }
-        let has_majority =
-            |voters: &BTreeSet<u64>| 2 * voters.intersection(&supporting).count() > voters.len();
-        if !members.get_joint_config().iter().all(has_majority) {
-            unresponsive.append(&mut down);
         }
         (outdated, unresponsive)
     }

@@ -290,7 +290,7 @@ impl DiskSpaceMonitor {
     }
 
     /// If a member does not respond, its last reported disk space still counts: a hung node's disk
-    /// has not grown.
+    /// has not grown. But it may restart with an older binary.
     async fn poll_peers(&self) {
         let status = self.raft.status();
         if status.role != Role::Leader {

@@ -101,8 +101,8 @@ struct FollowerProgress {
     last_format: Option<Format>,
     /// What it has last reported to this leader.
     history_limits: Option<HistoryLimits>,
-    /// Whether a poll of this leader has ended, with or without a response.
-    was_polled: bool,
+    /// The newest format that it knows, as it said when this leader last asked.
+    format: Option<Format>,
     /// See [`ProgressTracker::clock_origin_unix_ms`].
     clock: Option<u64>,
     /// The snapshot that this leader is sending to it.
@@ -289,9 +289,7 @@ impl ProgressTracker {
         table.other_voters = Some(others);
         table.members.retain(|node, follower| {
             if !is_member(*node) {
-                follower.acknowledged = None;
-                follower.disk = None;
-                follower.was_polled = false;
+                (follower.acknowledged, follower.disk, follower.format) = (None, None, None);
                 follower.clock = None;
             }
             // Receipts may still name a member that was just removed.
@@ -374,9 +372,9 @@ impl ProgressTracker {
         self.table().members.get(&node)?.disk
     }
 
-    /// Whether this leader has asked `node` for its format, and no longer waits for the response.
-    pub(crate) fn was_polled(&self, node: RaftId) -> bool {
-        self.table().members.get(&node).is_some_and(|follower| follower.was_polled)
+    /// The newest format that `node` knows. `None`: it has not responded to this leader yet.
+    pub(crate) fn supported_format(&self, node: RaftId) -> Option<Format> {
+        self.table().members.get(&node)?.format
     }
 
     /// The wall-clock time of `node` at which this leader's monotonic clock was 0, in Unix
@@ -400,7 +398,7 @@ impl ProgressTracker {
         let mut table = self.table();
         let follower = table.members.entry(node).or_default();
         follower.disk = disk.or(follower.disk);
-        follower.was_polled = true;
+        follower.format = format;
         follower.last_format = format.or(follower.last_format);
     }
 
@@ -421,9 +419,7 @@ impl ProgressTracker {
     /// Clears the polled values: only a leader polls.
     pub(crate) fn clear_poll_results(&self) {
         for follower in self.table().members.values_mut() {
-            follower.disk = None;
-            follower.clock = None;
-            follower.was_polled = false;
+            (follower.disk, follower.format, follower.clock) = (None, None, None);
             follower.last_format = None;
             follower.history_limits = None;
         }
