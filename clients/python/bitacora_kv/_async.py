@@ -139,7 +139,7 @@ class AsyncClient:
         return self._pages(partial(self._cluster.records, log_query(prefix, author, since, until)))
 
     def with_message(self, message: str) -> "AsyncClient":
-        """Return a client whose writes have this reason. It uses the connections of this one."""
+        """Return a client whose writes have this reason. Closing either client closes both."""
         client = copy.copy(self)
         client._cluster = self._cluster.with_message(message)
         return client

@@ -4,7 +4,7 @@ An operation is a generator: it yields requests, is sent the replies, and return
 `_sync` and `_async` send the requests.
 """
 
-import contextlib
+import base64
 import copy
 import itertools
 import json
@@ -281,13 +281,19 @@ class Cluster:
     def records(self, query: Json, start: int | None) -> Steps[Page[Record]]:
         """Read some of the records that `query` selects, the oldest first."""
         # The node that serves this read has all records so far, and gets the next request.
-        with contextlib.suppress(NotAllowed):
-            barrier = {"prefix": query["prefix"], "limit": 1, "keys_only": "true"}
-            yield from self.request("GET", "/v1/kv", barrier)
+        prefix = query["prefix"] or (yield from self._readable_prefix())
+        yield from self.request(
+            "GET", "/v1/kv", {"prefix": prefix, "limit": 1, "keys_only": "true"}
+        )
         query = query | {"limit": PAGE_SIZE} | ({} if start is None else {"from": start})
         response = yield from self.request("GET", "/v1/log", query)
         records = [record(line) for line in response["lines"]]
         return records, response["next_index"] if response["has_more"] else None
+
+    def _readable_prefix(self) -> Steps[bytes]:
+        token = yield from self.request("GET", "/v1/token")
+        prefix = (token.get("read") or [""])[0]
+        return prefix.encode() if isinstance(prefix, str) else base64.b64decode(prefix["base64"])
 
     def commit(self, conditions: list[Json], operations: list[Json]) -> Steps[Json]:
         """Apply all operations if all conditions hold. Return the receipt."""

@@ -179,7 +179,7 @@ class Client:
         return self._pages(partial(self._cluster.records, log_query(prefix, author, since, until)))
 
     def with_message(self, message: str) -> "Client":
-        """Return a client whose writes have this reason. It uses the connections of this one."""
+        """Return a client whose writes have this reason. Closing either client closes both."""
         client = copy.copy(self)
         client._cluster = self._cluster.with_message(message)
         return client

@@ -58,6 +58,8 @@ class Record:
     changes: tuple[Change, ...] = ()
     message: str | None = None
     """The reason that the author has given."""
+    undoes: int | None = None
+    """Of an `undo`: the index that it reverts."""
 
 
 @dataclass(frozen=True)
@@ -163,6 +165,7 @@ def record(document: Json) -> Record:
         document["outcome"],
         changes,
         document.get("message"),
+        document.get("undoes"),
     )
 
 

@@ -262,14 +262,14 @@ def test_a_forked_process_gets_no_responses_of_its_parent(kv: Client) -> None:
 def test_the_log_yields_whole_records_and_a_write_can_be_undone(kv: Client) -> None:
     first = kv.put("price", 10).index
     wrong = kv.put("price", 9999).index
-    kv.undo(wrong)
     with pytest.raises(Conflict, match="has changed"):
         kv.undo(first)
-    records = (it for it in kv.log("price", from_index=wrong) if it.kind != "bookmark")
+    kv.undo(wrong)
+    records = (it for it in kv.log("price", from_index=wrong) if it.outcome == "applied")
     record, undo = next(records), next(records)
     assert (record.index, record.author, record.outcome) == (wrong, "system:anonymous", "applied")
     assert [(it.before.value, it.after.value) for it in record.changes] == [(10, 9999)]
-    assert (undo.kind, kv["price"]) == ("undo", 10)
+    assert (undo.kind, undo.undoes, kv["price"]) == ("undo", wrong, 10)
 
 
 def test_the_records_say_who_has_changed_a_key_and_why(

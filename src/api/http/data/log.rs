@@ -63,6 +63,7 @@ pub(crate) const LOG_PARAMS: &[Param] = &[
     ),
     Param::new("follow", ParamKind::Flag(false), "Whether new records follow; `limit` is ignored."),
     framing::MAX_STALENESS,
+    params::TIMEOUT,
 ];
 
 /// `GET /v1/log`.
