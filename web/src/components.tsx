@@ -157,3 +157,11 @@ export function Form({ submit, children }: { submit: () => void; children: Compo
 export const MessageField = (props: { value: string; set: (text: string) => void }) => (
     <Field label={t('Reason (optional)', 'Motivo (opcional)')} {...props} />
 );
+
+/** The reason that a record gives. */
+export const Message = ({ text }: { text?: string }) =>
+    text ? (
+        <div dir="auto">
+            <em>{sanitize(text, Infinity)}</em>
+        </div>
+    ) : null;

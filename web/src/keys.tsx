@@ -1,11 +1,12 @@
 // Keys: the folders and keys of a prefix, and beside them one key with its value and its history.
 
 import { useEffect, useRef, useState } from 'preact/hooks';
-import type { Change, History, Item, Page, Token, Write } from './types';
+import type { Change, History, Item, LogRecord, Page, Token, Write } from './types';
 import { fetchJson, lines, send, token, useAction, usePolling, withTimeout } from './api';
 import { preview, type Bytes, percentEncode, fromHex, fromText, decodeKey } from './bytes';
 import { fromBase64, toBase64, toHex, toText, decodeValue, sanitize } from './bytes';
-import { Choice, Field, Form, ErrorNotice, MessageField } from './components';
+import { Choice, Field, Form, ErrorNotice, Message, MessageField } from './components';
+import { changedFields } from './diff';
 import { formatDateTime, count, size, t } from './i18n';
 import { currentParams, toHash } from './location';
 
@@ -351,6 +352,37 @@ function Value({ item, view }: { item: Item; view: View }) {
     );
 }
 
+function describePut(change: Change) {
+    const fields = changedFields(change, PREVIEW_MAX_CHARS).join('; ');
+    return fields
+        ? sanitize(fields, 2 * PREVIEW_MAX_CHARS)
+        : preview(decodeValue(change), PREVIEW_MAX_CHARS);
+}
+
+/** The messages of these changes of a key, by index. Only the log has them. */
+function useMessages(key: string, changes: Change[] = []) {
+    const [messages, setMessages] = useState<Record<number, string | undefined>>({});
+    const bounds = changes.length
+        ? `since=${changes.at(-1)!.index}&until=${changes[0]!.index}`
+        : '';
+    useEffect(() => {
+        if (!bounds) return;
+        const path = `/v1/log?key=${key}&${bounds}&outcome=applied&summary=true`;
+        const read = async () => {
+            const text = await (await send({ path })).text();
+            const records: LogRecord[] = text
+                .split('\n')
+                .filter(Boolean)
+                .map((it) => JSON.parse(it));
+            const found = Object.fromEntries(records.map((it) => [it.index, it.message]));
+            setMessages((known) => ({ ...known, ...found }));
+        };
+        // The history shows its own errors.
+        read().catch(() => {});
+    }, [key, bounds]);
+    return messages;
+}
+
 function Key({ name, show }: Props & { name: Bytes }) {
     const [history, setHistory] = useState<History>();
     const [before, setBefore] = useState<number>();
@@ -372,6 +404,7 @@ function Key({ name, show }: Props & { name: Bytes }) {
         : ([changes, setHistory] as [string, typeof setHistory]);
     const { page, notices } = useWatched<History>(`start=${key}&end=${key}%00`, `key=${key}`, more);
     const item = page?.items[0];
+    const messages = useMessages(key, history?.changes);
 
     /** Applies one op, unless another client has changed the key since the UI showed `seen`. */
     const change = (seen: Item | undefined, operation: object) =>
@@ -519,19 +552,21 @@ function Key({ name, show }: Props & { name: Bytes }) {
             <ol class="rows" aria-label={t('History', 'Historial')}>
                 {history?.changes.map((it) => (
                     <li key={it.index}>
-                        <span class="hint">
-                            <a href={`#log?record=${it.index}`}>
-                                {t('index', 'índice')} {it.index}
-                            </a>{' '}
-                            · <bdi>{sanitize(it.author, 20)}</bdi>
-                            <br />
-                            {formatDateTime(it.time_ms)}
-                        </span>
-                        {it.op === 'put' ? (
-                            <bdi class="data">{preview(decodeValue(it), 60)}</bdi>
-                        ) : (
-                            <em>{t('deleted', 'borrada')}</em>
-                        )}
+                        <div>
+                            <div class="hint">
+                                <a href={`#log?record=${it.index}`}>
+                                    {t('index', 'índice')} {it.index}
+                                </a>{' '}
+                                · {formatDateTime(it.time_ms)} ·{' '}
+                                <bdi>{sanitize(it.author, 20)}</bdi>
+                            </div>
+                            <Message text={messages[it.index]} />
+                            {it.op === 'put' ? (
+                                <bdi class="data">{describePut(it)}</bdi>
+                            ) : (
+                                <em>{t('deleted', 'borrada')}</em>
+                            )}
+                        </div>
                         {revertButton(it)}
                     </li>
                 ))}

@@ -4,7 +4,7 @@ import { useEffect, useState } from 'preact/hooks';
 import type { Change, Item, LogRecord, Pair, Token, Write } from './types';
 import { fetchJson, send, sleep, toProblem, useAction, usePolling, withTimeout } from './api';
 import { preview, fromText, toText, decodeKey, sanitize } from './bytes';
-import { Field, ErrorNotice, MessageField, Select } from './components';
+import { Field, Form, ErrorNotice, Message, MessageField, Select } from './components';
 import { changedFields, describeBinary, Diff, excerpts } from './diff';
 import { formatDateTime, formatList, t } from './i18n';
 import { currentParams, type Params, replaceHash, toHash, toQuery } from './location';
@@ -249,16 +249,8 @@ function Summary({ row }: { row: Row }) {
         <>
             <div class="hint">
                 {formatDateTime(row.time_ms)} · <bdi>{row.author}</bdi>
-                {row.message && (
-                    <>
-                        {' '}
-                        ·{' '}
-                        <q>
-                            <bdi>{sanitize(row.message, Infinity)}</bdi>
-                        </q>
-                    </>
-                )}
             </div>
+            <Message text={row.message} />
             <div>
                 <strong>{describeOutcome(row)}</strong> {describeAction(row)}
             </div>
@@ -382,10 +374,10 @@ function RecordPage({ index, show }: Props & { index: number }) {
             ))}
             {row && <More row={row} />}
             {Boolean(row?.changes?.length) && undoneAt === undefined && (
-                <div class="row">
+                <Form submit={() => action.run(undo)}>
                     <MessageField value={message} set={setMessage} />
-                    <button onClick={() => action.run(undo)}>{t('Undo', 'Deshacer')}</button>
-                </div>
+                    <button>{t('Undo', 'Deshacer')}</button>
+                </Form>
             )}
             <ErrorNotice problem={action.problem} isWrite />
             {undoneAt !== undefined && (

@@ -86,8 +86,10 @@ test('keys are browsed, edited, deleted and restored', async ({ page, cluster })
     await expect(value).toHaveText('theirs');
     await button(page, 'Edit').click();
     await page.getByLabel('New value').fill('mine');
+    await page.getByLabel('Reason').fill('¿por qué no?');
     await button(page, 'Save').click();
     await expect(value).toHaveText('mine');
+    await expect(page.getByRole('list', { name: 'History' })).toContainText('¿por qué no?');
     await button(page, 'Delete').click();
     await expect(section(page)).toContainText('This key does not exist now');
     expect((await follower.get('app/config')).status).toBe(404);
@@ -151,8 +153,10 @@ test('the log is followed and filtered, and a record is undone', async ({ page, 
     await page.goto(`${follower.url}/#log?record=${blue}`);
     await expect(page.locator('.diff')).toHaveText('- red + blue');
     await checkPage(page, 'record');
+    await page.getByLabel('Reason').fill('red sells better');
     await button(page, 'Undo').click();
-    await expect(section(page)).toContainText('Undone at index');
+    await page.getByRole('link', { name: 'Undone at index' }).click();
+    await expect(section(page)).toContainText('red sells better');
     await page.goto(`${follower.url}/#keys?key=colour`);
     await expect(page.getByRole('region', { name: 'Value' })).toHaveText('red');
     await open(page, 'Log');
