@@ -216,10 +216,12 @@ impl Summary {
         let is_printable = |key: &Key| printable_start(key.as_bytes()).as_bytes() == key.as_bytes();
         if self.keys <= NAMED_KEYS_MAX && self.first_keys.iter().all(is_printable) {
             let prune = if self.has_created_keys { " --prune" } else { "" };
+            let has_hyphen = self.first_keys.iter().any(|key| key.as_bytes().starts_with(b"-"));
+            let separator = if has_hyphen { " --" } else { "" };
             let keys = self.first_keys.iter().map(|key| shell_quote(&key.to_string_lossy()));
             let keys = keys.collect::<Vec<_>>().join(" ");
             return format!(
-                "This also reverts later writes of its keys: {command}{prune} -- {keys}"
+                "A rollback also reverts later writes of its keys: {command}{prune}{separator} {keys}"
             );
         }
         match printable_start(self.common_prefix.as_deref().unwrap_or_default()) {
@@ -228,7 +230,7 @@ impl Summary {
                  with --include: {command} --all --dry-run"
             ),
             prefix => format!(
-                "This puts back all keys with their prefix, also those of other and later writes: \
+                "This command puts back all keys with their prefix, also those of other and later writes: \
                  {command} --prefix={}",
                 shell_quote(prefix)
             ),

@@ -98,12 +98,8 @@ fn a_token_sees_and_undoes_only_what_it_may() {
     let seen = records(node, &get("/v1/log").token(&ana));
     let summary =
         |it: &Json| json!([it["kind"], it["author"], it["changes"].as_array().map(Vec::len)]);
-    let expected = json!([
-        ["leader", "system:cluster", null],
-        ["upgrade", "system:cluster", null],
-        ["write", "luis", 1],
-        ["write", "admin", 1]
-    ]);
+    let expected =
+        json!([["leader", "system:cluster", null], ["write", "luis", 1], ["write", "admin", 1]]);
     assert_eq!(seen.iter().map(summary).collect::<Json>(), expected);
     let history = node.send(&get("/v1/history/app/price").token(&ana));
     assert_eq!(history.field("changes")[0]["author"], "luis");
@@ -189,7 +185,7 @@ fn a_write_can_be_undone_when_all_later_changes_were_undone() {
     let set = |value: &str| write(node, &put("/v1/kv/config", value.to_owned()));
     let [good, wrong, worse] = ["good", "wrong", "worse"].map(set);
     let (_, error) = node.shell(&format!("bitacora undo {wrong}"), 5);
-    assert!(error.contains(&format!("--url {} --to {good} -- 'config'", node.url())), "{error}");
+    assert!(error.contains(&format!("--url {} --to {good} 'config'", node.url())), "{error}");
     write(node, &undo(worse));
     let (printed, _) = node.shell(&format!("bitacora undo {wrong}"), 0);
     assert!(printed.ends_with("config = good (was wrong)\n"), "{printed}");

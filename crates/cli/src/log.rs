@@ -12,7 +12,7 @@ use bitacora_client::tools::{ResumableStream, StreamEvent, is_explicit_node_list
 use bitacora_client::{Client, Error, Method, Request, RequestKind, Response};
 use bitacora_types::{Key, format_duration};
 
-use self::format::format_record;
+pub(crate) use self::format::format_record;
 use super::diff::{format_change, format_diff};
 use super::error::CliError;
 use super::exit::Exit;

@@ -7,7 +7,7 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use bitacora_api::Receipt;
+use bitacora_api::{Receipt, Record};
 use bitacora_client::{Client, Method, Request};
 use bitacora_types::Key;
 use globset::{Candidate, Glob, GlobSet};
@@ -16,6 +16,7 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::export::{END_LINE, Header, KeyLine, KeyReader, to_line};
 use super::kv::{MOMENT, parse_prefix};
+use super::log::format_record;
 use super::options::{ClientArgs, MessageArgs};
 use super::output::{self, shell_quote};
 use super::progress::Progress;
@@ -27,8 +28,8 @@ use super::spool::{self, Spool};
 pub struct RollbackArgs {
     #[command(flatten)]
     range: RangeArgs,
-    /// The state to return to: after a log index, this long ago (10m), on a date in UTC, or at a
-    /// time (2026-12-31T23:59:00Z)
+    /// The state to return to: after a log index, this long ago (10m), or at the beginning of a
+    /// date in UTC or of a second (2026-12-31T23:59:00Z)
     #[arg(long, value_name = MOMENT)]
     to: String,
     /// Only keys that match one of these patterns. * also matches slashes, and a pattern that ends
@@ -81,6 +82,7 @@ pub async fn rollback(args: RollbackArgs) -> Result<Exit, CliError> {
     let mut old = args.read_old_keys(&client, &filter).await?;
     let repeat = args.command(old.header.index);
     output::print_stderr_verbatim(&format!("to repeat this: {repeat}"));
+    print_target(&client, old.header.index).await;
     let current = args.reader(&client, &filter, None);
     let policy = args.policy();
     let mut plan =
@@ -93,7 +95,8 @@ pub async fn rollback(args: RollbackArgs) -> Result<Exit, CliError> {
     }
     let summary = plan.summary;
     if plan.len() + summary.unchanged + summary.skipped + summary.kept == 0 {
-        output::print_stderr(&format!("no key matches, now or at index {}", old.header.index));
+        let index = old.header.index;
+        output::print_stderr(&format!("no key matches, now or at index {index}{}", args.hint()));
         return Ok(Exit::NotFound);
     }
     if !plan.is_atomic() {
@@ -113,7 +116,35 @@ pub async fn rollback(args: RollbackArgs) -> Result<Exit, CliError> {
     args.apply(&client, &mut plan, &mut old).await
 }
 
+/// Shows the last record whose effect stays, so that a wrong `--to` is noticed. The rollback does not
+/// depend on it: the record may be gone, or hidden from this client.
+async fn print_target(client: &Client, index: u64) {
+    let request = Request::new(Method::GET, "/v1/log")
+        .query("from", Some(index))
+        .query("reverse", Some(true))
+        .query("summary", Some(true))
+        .query("limit", Some(1));
+    if let Ok(record) = client.send(&request).await.and_then(|response| response.json::<Record>()) {
+        let line = format_record(&record, false);
+        output::print_stderr_verbatim(&format!(
+            "the last record until then: {}",
+            line.trim_start()
+        ));
+    }
+}
+
 impl RollbackArgs {
+    /// The likely reason why no key matches.
+    const fn hint(&self) -> &'static str {
+        if !self.include.is_empty() {
+            "; a pattern must match the whole key"
+        } else if !self.range.keys.is_empty() {
+            "; for several keys, use --prefix"
+        } else {
+            ""
+        }
+    }
+
     fn check(&self) -> Result<(), CliError> {
         if self.client.curl {
             let reason = "a rollback takes many requests, so there is no curl command for it";

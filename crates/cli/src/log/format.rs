@@ -11,7 +11,7 @@ use crate::token::describe_rights;
 const KEYS_SHOWN: usize = 3;
 
 /// One line. With `has_diff`, the changes follow on their own lines.
-pub(super) fn format_record(record: &Record, has_diff: bool) -> String {
+pub(crate) fn format_record(record: &Record, has_diff: bool) -> String {
     let omitted = record.omitted.unwrap_or_default();
     let changes =
         if has_diff { String::new() } else { list(&record.changes, omitted, format_change) };
