@@ -365,7 +365,7 @@ def check_readme_lines(stack):
     assert run_readme(stack, "/replicate").count('"quorum":2') == 3
     printed = run_readme(stack, "/heartbeat")
     assert "Quito" in printed and '"role":"leader"' in printed, printed
-    printed = run_readme(stack, "compose exec", "bitacora put", "bitacora undo")
+    printed = run_readme(stack, "compose exec", "bitacora token create", "bitacora undo")
     assert printed.split()[-1] == "blue", printed
 
 
