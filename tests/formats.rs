@@ -333,7 +333,9 @@ fn history_items_match_the_golden_file() {
         Action::Membership { voters: names(&["node1", "node2"]), learners: names(&["node3"]) },
     ] {
         let at = Position { term: Term::new(4), index: state.current().next_index() };
-        state.apply(at, EntryContent::Event { wall_unix_ms: 9, action }).unwrap();
+        state
+            .apply(at, EntryContent::Event { wall_unix_ms: 9, action, format: Format::OLDEST })
+            .unwrap();
     }
     let mut all = Vec::new();
     for item in state.current().unflushed_items(0) {

@@ -108,7 +108,7 @@ impl Store {
         deadline: Instant,
     ) -> Result<(Index, TokenOutcome), StoreError> {
         let proposal = self.build_proposal(principal, annotation, Command::Token(change));
-        self.require_format(&proposal.command, &proposal.annotation, deadline).await?;
+        self.require_format(proposal.format(), deadline).await?;
         let proposed = self.inner.consensus.propose(&proposal, None);
         let committed = tokio::time::timeout_at(deadline, proposed).await;
         let committed = committed.unwrap_or_else(|_| Err(ProposeError::timeout()))?;

@@ -9,7 +9,7 @@ use bitacora_os::lock;
 use bitacora_state::TxnAbort;
 use bitacora_state::command::txn::Txn;
 use bitacora_state::command::{
-    Annotation, Command, Format, Outcome, Principal, Proposal, StateGrowth, TokenChange,
+    Annotation, Command, Format, Outcome, Principal, Proposal, StateGrowth,
 };
 use bitacora_telemetry::metrics::WritePhase;
 use bitacora_telemetry::traces::TraceId;
@@ -133,7 +133,7 @@ impl Store {
     ) -> Result<Receipt, StoreError> {
         let (wanted, deadline) = (self.required_acks(options.acks)?, options.deadline);
         self.check_rights(options.principal.as_ref(), command)?;
-        self.require_format(command, &options.annotation, deadline).await?;
+        self.require_format(command.format().max(options.annotation.format()), deadline).await?;
         if matches!(command.without_write_id(), Command::Txn(_)) {
             self.preload(command, options).await?;
         }
@@ -280,26 +280,14 @@ impl Store {
         self.inner.consensus.raft.capture_outcome()
     }
 
-    /// Makes sure that the members can read this proposal. The record of a new token needs a newer
-    /// format only to show its rights, so an older member does not prevent it.
+    /// Makes sure that all members can read proposals of this format.
     pub(super) async fn require_format(
         &self,
-        command: &Command,
-        annotation: &Annotation,
+        format: Format,
         deadline: Instant,
     ) -> Result<(), StoreError> {
-        use TokenChange::{Create, Declare, Rotate};
-        let ensure =
-            |format| Box::pin(self.inner.consensus.ensure_cluster_format(format, deadline));
-        if matches!(command, Command::Token(Create(_) | Declare { .. } | Rotate { .. })) {
-            match ensure(Format::ANNOTATIONS).await {
-                Ok(()) | Err(ProposeError::NotUpgraded { .. }) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        let format = command.format().max(annotation.format());
         if format > Format::OLDEST {
-            ensure(format).await?;
+            Box::pin(self.inner.consensus.ensure_cluster_format(format, deadline)).await?;
         }
         Ok(())
     }

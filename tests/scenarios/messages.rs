@@ -92,14 +92,14 @@ fn a_valid_token_names_the_author_where_none_is_required() {
     assert_eq!(json!([record["author"], record["message"]]), json!(["ana", "why"]));
     assert_eq!(write(node, &first), index, "the token has become the owner of the idempotency key");
 
-    node.shell("bitacora token revoke ana -m 'she has left'", 0);
-    assert_eq!(newest(node, "kind=token")["message"], "she has left");
+    node.shell("bitacora token revoke ana -m 'se marchó'", 0);
+    assert_eq!(newest(node, "kind=token")["message"], "se marchó");
     write(node, &put("/v1/kv/any", "2").token(&ana));
     assert_eq!(newest(node, "key=any")["author"], "system:anonymous");
 }
 
 #[test]
-fn the_first_message_needs_only_a_majority() {
+fn the_first_message_of_a_new_cluster_needs_only_a_majority() {
     let mut cluster = Cluster::start_three();
     let leader = cluster.leader();
     cluster.nodes[leader].kill();
@@ -107,11 +107,11 @@ fn the_first_message_needs_only_a_majority() {
     let node = &cluster.nodes[cluster.leader()];
     let before = write(node, &put("/v1/kv/k", "1"));
     write(node, &put("/v1/kv/k", "2"));
-    node.shell(&format!("bitacora rollback k --to {before} --yes -m 'too high'"), 0);
+    node.shell(&format!("bitacora rollback k --to {before} --yes -m '¡too high!'"), 0);
     cluster.nodes[leader].start();
     cluster.wait_all_caught_up();
     let (log, _) = cluster.nodes[leader].shell("bitacora log k -n 1", 0);
-    assert!(log.ends_with("k = 1 (was 2)  # too high\n"), "{log}");
+    assert!(log.ends_with("k = 1 (was 2)  # ¡too high!\n"), "{log}");
 }
 
 #[test]

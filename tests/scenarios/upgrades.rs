@@ -111,3 +111,29 @@ fn an_upgrade_keeps_all_records_on_nodes_whose_checkpoints_differ() {
         (logs[0][0]["index"] != 0 && logs.iter().all(|log| log[0] == logs[0][0])).then_some(())
     });
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_message_waits_for_the_last_member_of_the_previous_release() {
+    let previous = std::env::var("BITACORA_TEST_PREVIOUS").unwrap_or_else(|_| BITACORA.into());
+    let run_previous = ["sh", "-c", "shift; exec \"$0\" \"$@\"", &previous];
+    let mut cluster = Cluster::unstarted(3, &SLOW_ELECTIONS);
+    cluster.nodes.iter_mut().for_each(|node| node.start_with_wrapper(&run_previous));
+    cluster.wait_until_ready();
+    let write = put("/v1/kv/k", "v").header("Bitacora-Message", "why");
+    for node in 0..3 {
+        assert_eq!(cluster.nodes[node].stop(), 0);
+        cluster.nodes[node].start_with_wrapper(&[]);
+        cluster.wait_until_ready();
+        let response = cluster.nodes[0].send(&write);
+        assert!(response.status == 200 || response.code() == "not_upgraded", "{response}");
+        // An entry that a member cannot read would stop it.
+        cluster.nodes[0].send(&put("/v1/kv/other?acks=all", "v")).expect_status(200);
+        cluster.wait_all_caught_up();
+    }
+    let index = eventually("all members have reported the format", WAIT_TIMEOUT, || {
+        cluster.nodes[0].send(&write).field("index").as_u64()
+    });
+    cluster.wait_all_caught_up();
+    assert_eq!(cluster.nodes[2].read_log(index)[0]["message"], "why");
+}

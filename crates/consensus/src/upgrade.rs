@@ -4,6 +4,8 @@
 //! refused until the last member runs the new release. Until then, each member can go back to the
 //! old release.
 //!
+//! A new cluster needs no upgrade: its first entry has the newest format.
+//!
 //! The leader polls each member for the newest format that it supports.
 //!
 //! # Invariants
@@ -16,7 +18,7 @@
 use std::time::Duration;
 
 use bitacora_state::StateView;
-use bitacora_state::command::{Command, Format, Proposal};
+use bitacora_state::command::{Annotation, Command, Format, Proposal};
 use bitacora_types::{NodeName, RaftId};
 use tokio::time::Instant;
 
@@ -90,6 +92,7 @@ impl Consensus {
             wall_unix_ms: context.os.clock.wall_unix_ms(),
             origin: context.name.clone(),
             principal: None,
+            annotation: Annotation::default(),
             command: Command::Upgrade { format },
         };
         self.propose(&proposal, None).await?;

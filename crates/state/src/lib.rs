@@ -126,7 +126,8 @@ impl State {
             EntryContent::Proposal(proposal) => {
                 self.apply_proposal(at, &proposal).inspect_err(|_| self.current.applied = before)
             }
-            EntryContent::Event { wall_unix_ms, action } => {
+            EntryContent::Event { wall_unix_ms, action, format } => {
+                self.current.upgrade_format(format);
                 let header = RecordHeader::of_cluster(at, wall_unix_ms, action);
                 self.current.changes.finish_entry(None, |_| (header, BTreeSet::new()));
                 Ok(Outcome::Noop)

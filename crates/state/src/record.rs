@@ -202,11 +202,13 @@ impl HistoryItem {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EntryContent {
     Proposal(Proposal),
-    /// An entry of consensus itself. Applying it only adds its record.
+    /// An entry of consensus itself. Applying it adds its record, and changes no key.
     Event {
         /// The leader's wall clock in milliseconds since 1970.
         wall_unix_ms: u64,
         action: Action,
+        /// The cluster has at least this format from now on.
+        format: Format,
     },
 }
 
@@ -220,7 +222,8 @@ impl EntryContent {
 impl From<Option<Proposal>> for EntryContent {
     /// `None` is the first entry of an unknown leader.
     fn from(proposal: Option<Proposal>) -> Self {
-        let event = Self::Event { wall_unix_ms: 0, action: Action::Leader(None) };
+        let event =
+            Self::Event { wall_unix_ms: 0, action: Action::Leader(None), format: Format::OLDEST };
         proposal.map_or(event, Self::Proposal)
     }
 }

@@ -197,7 +197,16 @@ mod tests {
         for (index, time_s) in (0..).zip(times_s) {
             let at = Position { term: Term::new(1), index: Index::new(index) };
             let action = Action::Leader(None);
-            state.apply(at, EntryContent::Event { wall_unix_ms: time_s * 1000, action }).unwrap();
+            state
+                .apply(
+                    at,
+                    EntryContent::Event {
+                        wall_unix_ms: time_s * 1000,
+                        action,
+                        format: crate::command::Format::OLDEST,
+                    },
+                )
+                .unwrap();
         }
         state.view()
     }

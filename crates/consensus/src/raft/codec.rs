@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bitacora_state::command::{Format, UnsupportedFormat};
 use bitacora_types::Position;
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use openraft::EntryPayload;
@@ -41,6 +42,9 @@ pub enum CodecError {
         /// Its value.
         found: u64,
     },
+    /// Another release has created the cluster.
+    #[error("the cluster has {0}")]
+    Format(#[from] UnsupportedFormat),
     /// They are not protobuf.
     #[error(transparent)]
     Protobuf(#[from] prost::DecodeError),
@@ -258,6 +262,7 @@ pub(super) fn put_entry(out: &mut BytesMut, entry: &Entry) {
     if let Some(stamp) = &entry.stamp {
         out.put_u64_le(stamp.wall_unix_ms);
         put_text(out, Some(stamp.node.as_str()));
+        out.extend(stamp.format.map(Format::get));
     }
 }
 
@@ -283,7 +288,9 @@ pub(super) fn decode_entry(mut bytes: Bytes) -> Result<Entry> {
 
 fn get_stamp(bytes: &mut Bytes) -> Result<Box<Stamp>> {
     let wall_unix_ms = bytes.try_get_u64_le()?;
-    Ok(Box::new(Stamp { node: get_text(bytes)?.ok_or(CodecError::Truncated)?, wall_unix_ms }))
+    let node = get_text(bytes)?.ok_or(CodecError::Truncated)?;
+    let format = bytes.try_get_u8().ok().map(Format::supported).transpose()?;
+    Ok(Box::new(Stamp { node, wall_unix_ms, format }))
 }
 
 /// A vote as it is stored in the log.

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use bitacora_state::command::{DecodeError, decode_proposal};
+use bitacora_state::command::{DecodeError, Format, decode_proposal};
 use bitacora_state::{Action, EntryContent};
 use bitacora_types::NodeName;
 use openraft::EntryPayload;
@@ -25,6 +25,8 @@ pub(crate) struct Stamp {
     pub(crate) node: NodeName,
     /// Milliseconds since 1970.
     pub(crate) wall_unix_ms: u64,
+    /// Only of the first entry of a cluster: the format with which it starts. 0.2.0 has written none.
+    pub(crate) format: Option<Format>,
 }
 
 impl Entry {
@@ -44,7 +46,8 @@ impl Entry {
             }
         };
         let wall_unix_ms = self.stamp.as_ref().map_or(0, |stamp| stamp.wall_unix_ms);
-        Ok(EntryContent::Event { wall_unix_ms, action })
+        let format = self.stamp.as_ref().and_then(|stamp| stamp.format).unwrap_or_default();
+        Ok(EntryContent::Event { wall_unix_ms, action, format })
     }
 }
 

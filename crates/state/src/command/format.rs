@@ -3,12 +3,12 @@
 use std::fmt;
 
 /// The number of a data format. Each release reads the formats from [`Format::OLDEST`] to
-/// [`Format::NEWEST`]. A leader proposes a command only if the members read its format.
+/// [`Format::NEWEST`]. A leader proposes a command only if all members read its format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Format(u8);
 
 impl Format {
-    /// A new cluster starts with this format.
+    /// A cluster of 0.2.0 has started with this format.
     pub const OLDEST: Self = Self(12);
     /// Adds declared credentials.
     pub const DECLARATIONS: Self = Self(13);

@@ -12,6 +12,7 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
+use bitacora_state::command::Format;
 use bitacora_tasks::Tasks;
 use bitacora_types::Index;
 use bitacora_wal::{Slot, WalError};
@@ -249,7 +250,8 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
                 // This node has created it. Replication and applying read it from the log.
                 let Context { name, os, .. } = &*self.context;
                 let (node, wall_unix_ms) = (name.clone(), os.clock.wall_unix_ms());
-                entry.stamp = Some(Box::new(Stamp { node, wall_unix_ms }));
+                let format = (entry.log_id.index == 0).then_some(Format::NEWEST);
+                entry.stamp = Some(Box::new(Stamp { node, wall_unix_ms, format }));
             }
             first.get_or_insert(entry.log_id);
             last = Some(entry.log_id);
