@@ -70,7 +70,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 60] = [
+const REQUIRED_COUNTERS: [&str; 61] = [
     "ages",
     "logbooks_compared",
     "retentions_by_size",
