@@ -64,8 +64,12 @@ class Member(Process):
         super().__init__([*AS_NOBODY, patroni, path], directory / f"{name}.log")
 
     def __exit__(self, *_: object) -> None:
-        # After SIGKILL, PostgreSQL would keep running.
-        self.stop()
+        # After SIGKILL, PostgreSQL would keep running. Patroni sometimes ignores SIGINT.
+        self.process.terminate()
+        try:
+            self.process.wait(WAIT_S)
+        finally:
+            self.kill()
 
     def wait_for_role(self, role: str) -> None:
         def has_role() -> bool:
