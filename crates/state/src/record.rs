@@ -242,7 +242,7 @@ impl RecordHeader {
     }
 
     /// The memory of its message and its rights.
-    pub(crate) fn optional_bytes(&self) -> usize {
+    pub fn optional_bytes(&self) -> usize {
         let message = self.message.as_ref().map_or(0, |message| message.as_str().len());
         let Action::Token { rights: Some(rights), .. } = &self.action else { return message };
         let prefixes = rights.read.iter().chain(&rights.write);

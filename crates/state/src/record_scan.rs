@@ -19,7 +19,7 @@ const COST_MAX: usize = if cfg!(test) { 40 } else { 1 << 18 };
 /// The cost of an item in a table, and of searching the keys of a table.
 const STORED_ITEM_COST: usize = 16;
 const TABLE_COST: usize = 512;
-/// A page ends after this many bytes of keys and values, and this many for each item.
+/// A page ends after this many bytes of content, and this many for each item.
 const PAGE_MAX_BYTES: usize = 256 << 10;
 const ITEM_BYTES: usize = 64;
 /// A record is large if the selected items take more memory, without large values.

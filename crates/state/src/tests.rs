@@ -868,6 +868,23 @@ fn a_rotation_keeps_the_old_token_and_a_revocation_removes_both_tn1() {
     }
 }
 
+#[test]
+fn the_rights_of_tokens_count_against_the_size_of_a_page() {
+    let mut state = State::new();
+    let at = |index| Position { term: Term::new(1), index: Index::new(index) };
+    state.apply(at(0), Some(proposal(Command::Upgrade { format: Format::ANNOTATIONS }))).unwrap();
+    let read = (0..100_u8).map(|number| vec![number; 4000].into()).collect();
+    let rights = Rights { read, ..Rights::default() };
+    for index in 1..4 {
+        state.apply(at(index), create(index, &format!("app{index}"), rights.clone())).unwrap();
+    }
+    let indexes = Index::new(1)..Index::new(4);
+    let scan =
+        RecordScan { indexes, is_reverse: false, keys: None, limit: 9, detail: Detail::Summary };
+    let page = state.current().records(&scan, |_| true).unwrap();
+    assert_eq!((page.items.len(), page.rest.start), (1, Index::new(2)));
+}
+
 fn declared(number: u64, name: &str, rights: Rights) -> NewToken {
     let id = TokenId::declared(number << 2).get();
     NewToken { expiry: TokenExpiry::NEVER, ..new_token(id, name, rights) }

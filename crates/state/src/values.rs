@@ -259,10 +259,11 @@ impl Load for KeyChange {
 }
 
 impl HistoryItem {
-    /// Sum of the lengths of the key and the values.
+    /// Sum of the lengths of the key, the values, the message and the rights.
     pub fn content_bytes(&self) -> usize {
         let key_len = || self.key().map_or(0, |key| key.as_bytes().len());
-        self.as_change().map_or_else(key_len, KeyChange::content_bytes)
+        let key_and_values = self.as_change().map_or_else(key_len, KeyChange::content_bytes);
+        key_and_values + self.header().optional_bytes()
     }
 }
 

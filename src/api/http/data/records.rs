@@ -23,13 +23,16 @@ const SUMMARY_VALUE_BYTES: usize = 16 << 10;
 /// A batch with more bytes of values waits for memory again before it is encoded.
 const LARGE_BATCH_BYTES: usize = 128 << 10;
 
+/// The length of the values, messages and rights.
 fn values_len(items: &[HistoryItem<Salvaged>]) -> usize {
+    let headers: usize = items.iter().map(|item| item.header().optional_bytes()).sum();
     let changes = items.iter().filter_map(HistoryItem::as_change);
     let length = |entry: &Salvaged| match entry {
         Salvaged::Intact(entry) => entry.value().as_bytes().len(),
         Salvaged::Damaged(_) => 0,
     };
-    changes.flat_map(|change| change.before.iter().chain(&change.after)).map(length).sum()
+    let entries = changes.flat_map(|change| change.before.iter().chain(&change.after));
+    headers + entries.map(length).sum::<usize>()
 }
 
 fn salvaged_item(key: &Key, entry: &Salvaged) -> Item {
