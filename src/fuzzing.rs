@@ -21,6 +21,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("commands", bitacora_consensus::fuzzing::fuzz_state_machine),
     ("tables", bitacora_storage::fuzzing::fuzz_tables),
     ("snapshots", bitacora_consensus::fuzzing::fuzz_data_files),
+    ("backups", bitacora_backups::fuzzing::fuzz_backups),
     ("etcd_snapshots", bitacora_etcd_snapshot::fuzzing::fuzz_database),
     ("http_inputs", api::fuzzing::fuzz_http_inputs),
 ];

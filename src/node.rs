@@ -379,13 +379,12 @@ impl Node {
 
     /// Creates the store, and starts its background tasks.
     fn start_store(&self, consensus: &Consensus, credentials: Credentials) -> Store {
-        let (os, limits) = (self.os.clone(), &self.config.limits);
-        let store =
-            Store::new(consensus.clone(), os, limits, self.metrics.clone(), self.tasks.clone());
+        let Self { os, config, metrics, tasks, .. } = self;
+        let store = Store::new(consensus.clone(), os.clone(), config, metrics, tasks.clone());
+        self.environment.observe_store(&store);
         store.spawn_subscription_task(&self.tasks);
         store.spawn_lease_expiry_task(&self.tasks);
         store.spawn_token_expiry_task(&self.tasks);
-        store.spawn_backup_task(&self.config.backups, &self.tasks);
         if let Some(path) = &self.config.security.credentials_file {
             store.spawn_credentials_task(path, credentials, &self.tasks);
         }

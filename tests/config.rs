@@ -192,7 +192,7 @@ fn all_violations_are_reported_at_once_with_their_sources() {
         "BITACORA_HEARTBEAT_INTERVAL and election_timeout_min (default): expected",
         "environment BITACORA_ELECTION_TIMEOUT_MAX: expected the minimum",
         "BITACORA_MEMORY_MAX_BYTES: expected 0 or at least 64MiB, found 67108863 bytes",
-        "a whole number of backups from 1 to 1000000, found \"0\"",
+        "a whole number of generations from 1 to 1000000, found \"0\"",
         "BITACORA_LOG_LEVEL: expected error, warn",
         "BITACORA_LOG_FORMAT: expected auto, json or text",
         "BITACORA_DATA_DIR: expected the path",
@@ -211,7 +211,7 @@ fn a_broken_file_is_reported_with_its_line() {
     with_config_file("log_level = 3\nbackups_kept = \"3\"\nlisten = \"[::1]:5003\"", |args| {
         let error = load(args, []).unwrap_err().to_string();
         assert!(error.contains("expected a quoted string (LEVEL), found integer"), "{error}");
-        assert!(error.contains("expected a whole number of backups, found string"), "{error}");
+        assert!(error.contains("expected a whole number of generations, found string"), "{error}");
     });
     let missing = load(&parse_flags("--config /nonexistent/x.toml"), []).unwrap_err().to_string();
     assert!(missing.contains("file /nonexistent/x.toml: expected a readable"), "{missing}");

@@ -59,6 +59,10 @@ fn config_toml(config: &Config) -> String {
         |it: Option<&bitacora_config::Location>| it.map_or(String::new(), ToString::to_string);
     text("backup_dir", &location(config.backups.dir.as_ref()));
     text("restore_from", &location(config.backups.restore_from.as_ref()));
+    text(
+        "restore_to",
+        &config.backups.restore_to.map(|point| point.to_string()).unwrap_or_default(),
+    );
     text("log_level", &config.telemetry.log_level);
     let format = match config.telemetry.log_format {
         LogFormat::Auto => "auto",
@@ -140,6 +144,7 @@ fn any_value(name: &'static str) -> BoxedStrategy<String> {
             }
             "insecure" => "|clients|all".boxed(),
             "backup_dir" | "restore_from" => "s3://bucket/[a-z]{0,3}|[a-z \"\\\\/é]{0,12}".boxed(),
+            "restore_to" => "[0-9]{1,2}:[0-9]{1,3}|[a:]{0,3}".boxed(),
             "data_dir" => "[a-z \"\\\\/é]{1,12}".boxed(),
             "log_level" => "info|warn,bitacora::wal=debug|TRACE|off".boxed(),
             "log_format" => "auto|json|text".boxed(),

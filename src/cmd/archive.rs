@@ -3,14 +3,17 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use bitacora_backups::{Error, Source};
+use bitacora_backups::{Error, Replayed, Source, Target};
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::{Exit, run_until_signal};
 use bitacora_cli::output;
 use bitacora_cli::progress::Progress;
 use bitacora_config::Location;
 use bitacora_etcd_snapshot::Import;
+use bitacora_os::Os;
+use bitacora_state::snapshot::HistorySummary;
 use bitacora_tasks::{StopToken, Tasks};
+use bitacora_types::Index;
 use serde_json::{Value as Json, json};
 
 /// After a signal, a command has this time to remove what is incomplete.
@@ -29,12 +32,17 @@ pub(super) async fn run_blocking(
     exit
 }
 
-/// Opens a file, or the newest good backup in a folder. Reading it shows the progress.
-pub(super) fn open(location: &Location, stop: &StopToken) -> Result<Source, CliError> {
+/// Opens a file, or what a folder has for `target`. Reading it shows the progress.
+pub(super) fn open(
+    location: &Location,
+    target: Target,
+    stop: &StopToken,
+) -> Result<Source, CliError> {
     if location.is_stdio() && io::stdin().is_terminal() {
         output::print_stderr("reading a backup from stdin");
     }
-    let mut source = Source::open(location, stop, &output::print_stderr).map_err(cli_error)?;
+    let source = Source::open(location, target, &Os::system(), stop, &output::print_stderr);
+    let mut source = source.map_err(cli_error)?;
     source.reader = Box::new(Progress::bytes("verifying", source.length).wrap_read(source.reader));
     Ok(source)
 }
@@ -56,6 +64,34 @@ pub(super) fn describe_import(import: &Import) -> (String, Json) {
     )
 }
 
+/// What a full backup says about its history.
+pub(super) fn describe_history(history: Option<HistorySummary>) -> (String, Json) {
+    let Some(HistorySummary { records, first_index, is_damaged }) = history else {
+        return ("none".to_owned(), Json::Null);
+    };
+    let first_index = first_index.map(Index::get);
+    let from = first_index.map(|index| format!(", from index {index}")).unwrap_or_default();
+    let damage =
+        if is_damaged { "; older ones were damaged on the node, and are missing" } else { "" };
+    let document = json!({"records": records, "first_index": first_index, "damaged": is_damaged});
+    (format!("{records} records{from}{damage}"), document)
+}
+
+/// What follows a full backup.
+pub(super) fn describe_segments(replayed: &Replayed) -> (String, Json) {
+    let Replayed { generation, segments, entries, last, last_unix_ms } = *replayed;
+    let time = last_unix_ms.map(|unix_ms| format!(" at {}", output::format_utc(unix_ms)));
+    let text = format!(
+        "{entries} more records from {segments} segments, up to index {last}{}",
+        time.unwrap_or_default()
+    );
+    let document = json!({
+        "generation": generation, "segments": segments, "entries": entries,
+        "last_index": last.get(), "last_unix_ms": last_unix_ms,
+    });
+    (text, document)
+}
+
 pub(super) fn cli_error(error: Error) -> CliError {
     match error {
         Error::Io { context, source } => CliError::Io { context, source },
@@ -63,6 +99,11 @@ pub(super) fn cli_error(error: Error) -> CliError {
         Error::Input(error) => {
             CliError::Other(format!("the node sent a backup that is not valid: {error}"))
         }
-        Error::Unsupported { .. } | Error::Empty { .. } => CliError::Other(error.to_string()),
+        Error::Incomplete { last, .. } => CliError::IncompleteBackup(format!(
+            "{error}. To accept the loss of the later entries, restore with --to {last}"
+        )),
+        Error::Unsupported { .. } | Error::Empty { .. } | Error::Clock(_) => {
+            CliError::Other(error.to_string())
+        }
     }
 }

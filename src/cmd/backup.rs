@@ -1,9 +1,13 @@
-//! `bitacora backup FILE` and `bitacora backup verify FILE`.
+//! `bitacora backup FILE`, `bitacora backup verify FILE` and `bitacora backup list FOLDER`.
+
+mod list;
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use bitacora_backups::{Archive, Folder, HashCheck, Uploaded};
+use bitacora_backups::{
+    Archive, Backup, BackupSummary, Content, Folder, Replayed, Target, Uploaded, read_header,
+};
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
 use bitacora_cli::options::ClientArgs;
@@ -12,17 +16,16 @@ use bitacora_cli::progress::Progress;
 use bitacora_client::tools::Download;
 use bitacora_client::{Error, Method, Request};
 use bitacora_config::Location;
-use bitacora_consensus::archive::backup::{Backup, BackupSummary, verify};
+use bitacora_consensus::archive::StateCopy;
 use bitacora_consensus::identity;
 use bitacora_consensus::raft::Salvage;
 use bitacora_etcd_snapshot::Import;
-use bitacora_os::{Os, disk};
-use bitacora_state::DiscardValues;
+use bitacora_os::Os;
 use bitacora_tasks::StopToken;
 use bytes::Bytes;
 use tokio::runtime::Handle;
 
-use super::archive::{self, cli_error, describe_import};
+use super::archive::{self, cli_error, describe_history, describe_import, describe_segments};
 use super::check::lock_data_dir;
 use crate::node::LOG_DIR;
 
@@ -57,8 +60,20 @@ enum BackupCommand {
     ///
     /// Example: bitacora backup verify state.bitacora
     Verify {
-        /// A path, a URL (s3://, gs://, az://), or - for stdin. Of a folder: the newest good backup
+        /// A path, a URL (s3://, gs://, az://), or - for stdin. Of a folder: the newest generation,
+        /// with its segments
         file: Location,
+        /// Output format
+        #[arg(short, long, value_enum, default_value = "table")]
+        output: OutputFormat,
+    },
+    /// Show the backups in a folder, and the indexes and times that each can restore
+    ///
+    /// Example: bitacora backup list /var/backups/bitacora
+    #[command(alias = "ls")]
+    List {
+        /// A directory, or a URL (s3://, gs://, az://)
+        folder: Location,
         /// Output format
         #[arg(short, long, value_enum, default_value = "table")]
         output: OutputFormat,
@@ -66,33 +81,31 @@ enum BackupCommand {
 }
 
 fn parse_file(text: &str) -> Result<Location, String> {
-    match text {
-        _ if text.ends_with('/') => Err("expected a file, found a folder".to_owned()),
-        "list" | "ls" => Err(format!(
-            "`bitacora backup verify FOLDER` shows the newest good backup. For a file, write ./{text}"
-        )),
-        _ => text.parse(),
+    if text.ends_with('/') {
+        return Err("expected a file, found a folder".to_owned());
     }
+    text.parse()
 }
 
-/// Saves or verifies a backup.
+/// Saves, verifies or lists backups.
 pub fn backup(args: &BackupArgs, stop: &StopToken) -> Result<Exit, CliError> {
     match (&args.command, &args.file) {
-        (Some(BackupCommand::Verify { file, output }), _) => {
-            let (values, temp_dir) = (&mut DiscardValues::default(), std::env::temp_dir());
-            let source = archive::open(file, stop)?;
-            let name = source.name.clone();
-            let read =
-                Archive::read(source, HashCheck::Required, (values, &temp_dir), |it, _| verify(it));
-            match read.map_err(cli_error)? {
-                Archive::Backup(backup) => print_summary(&name, &backup, *output),
-                Archive::Etcd(import) => print_import(&name, &import, *output),
-            }
-            Ok(Exit::Ok)
-        }
+        (Some(BackupCommand::Verify { file, output }), _) => verify(file, *output, stop),
+        (Some(BackupCommand::List { folder, output }), _) => list::list(folder, *output, stop),
         (None, Some(file)) => save(args, file, stop),
         (None, None) => Err(CliError::Usage("name the file to write".to_owned())),
     }
+}
+
+fn verify(file: &Location, output: OutputFormat, stop: &StopToken) -> Result<Exit, CliError> {
+    let source = archive::open(file, Target::Latest, stop)?;
+    let name = source.name.clone();
+    let verified = source.verify(&std::env::temp_dir()).map_err(cli_error)?;
+    match verified.archive {
+        Archive::Backup(backup) => print_summary(&name, &backup, verified.segments, output),
+        Archive::Etcd(import) => print_import(&name, &import, output),
+    }
+    Ok(Exit::Ok)
 }
 
 /// Saves a backup of a running or a stopped node.
@@ -110,21 +123,33 @@ fn save(args: &BackupArgs, file: &Location, stop: &StopToken) -> Result<Exit, Cl
         Some(dir) => Origin::Files(Box::new(read_data_dir(dir, args.skip_damaged)?)),
         None => Origin::Node(Box::new(wait(start_download(args, &request), stop)?)),
     };
-    let length = source.length();
-    let mut progress = Progress::bytes("saving", length);
+    let mut progress = Progress::bytes("saving", source.length());
     let mut chunks = (source.chunks(stop))
-        .inspect(move |it| progress.advance(it.as_ref().map_or(0, Bytes::len)));
+        .inspect(move |it| progress.advance(it.as_ref().map_or(0, Bytes::len)))
+        .peekable();
+    if let Some(Ok(first)) = chunks.peek()
+        && read_header(first.as_ref()).is_ok_and(|header| !header.has_history())
+    {
+        output::print_stderr(
+            "bitacora: this backup has the keys, but no history: that needs a token with the right \
+             admin",
+        );
+    }
     let Some((folder, name)) = target else {
         let (mut stdout, failed) =
             (io::stdout().lock(), |it| CliError::io("cannot write stdout", it));
         chunks.try_for_each(|chunk| stdout.write_all(&chunk?).map_err(failed))?;
         return stdout.flush().map(|()| Exit::Ok).map_err(failed);
     };
-    let saved = itertools::process_results(chunks, |chunks| {
-        folder.upload(name, length.unwrap_or_default(), chunks.map(Ok))
-    });
+    let saved = itertools::process_results(chunks, |chunks| folder.upload(name, chunks.map(Ok)));
     let contents = saved?.and_then(Uploaded::read_back).map_err(cli_error)?;
-    print_summary(&file.to_string(), &contents, args.client.output);
+    print_summary(&file.to_string(), &contents, None, args.client.output);
+    if contents.history.is_some_and(|history| history.is_damaged) {
+        output::print_stderr(
+            "bitacora: warning: a part of the history is damaged on this node, so the backup lacks the \
+             records up to it. Another node may have them",
+        );
+    }
     if !contents.header.current {
         output::print_stderr(
             "bitacora: warning: this node had no contact with a majority: the backup may lack \
@@ -151,12 +176,12 @@ fn open_target<'a>(
         return Err(CliError::Usage(format!("{file} belongs to the node: write outside {dir}")));
     }
     // A bucket allows an object with the name of a folder, but a restore would not find it.
-    let listing = Folder::open(file, stop).and_then(|it| it.list());
+    let os = Os::system();
+    let listing = Folder::open(file, &os, stop).and_then(|it| it.list());
     if listing.is_ok_and(|it| !it.is_empty()) {
         return Err(not_a_file());
     }
-    disk::make_new_files_private();
-    let folder = Folder::open(&parent, stop).map_err(cli_error)?;
+    let folder = Folder::open(&parent, &os, stop).map_err(cli_error)?;
     if !args.force && folder.find(name).map_err(cli_error)?.is_some() {
         return Err(CliError::Other(format!("{file} already exists; --force replaces it")));
     }
@@ -218,14 +243,18 @@ fn read_data_dir(dir: &Path, skip_damaged: bool) -> Result<Backup, CliError> {
     let identity = identity::load(&*os.disk, dir).map_err(|error| failed(&error))?;
     let identity = identity.filter(|identity| identity.has_log).ok_or_else(empty)?;
     output::print_stderr(&format!("reading the snapshot and the log in {name}"));
-    let backup = Backup::from_files(&os, &identity, dir, &dir.join(LOG_DIR), salvage.as_mut());
+    let copy = StateCopy::of_files(&os, &identity, dir, &dir.join(LOG_DIR), salvage.as_mut());
     salvage.iter().for_each(print_salvage);
-    match backup {
+    let copy = match copy {
         Err(error) if error.is_corruption() => {
-            Err(CliError::CorruptBackup { file: name.to_string(), reason: error.to_string() })
+            return Err(CliError::CorruptBackup {
+                file: name.to_string(),
+                reason: error.to_string(),
+            });
         }
-        backup => backup.map_err(|error| failed(&error))?.ok_or_else(empty),
-    }
+        copy => copy.map_err(|error| failed(&error))?.ok_or_else(empty)?,
+    };
+    Backup::new(copy, Content::KeysAndHistory, os.clock.wall_unix_ms()).map_err(|it| failed(&it))
 }
 
 /// Where the bytes of a backup come from.
@@ -238,7 +267,7 @@ impl Origin {
     fn length(&self) -> Option<u64> {
         match self {
             Self::Node(download) => download.length,
-            Self::Files(backup) => Some(backup.encoded_len()),
+            Self::Files(backup) => backup.encoded_len(),
         }
     }
 
@@ -271,14 +300,23 @@ fn print_import(name: &str, import: &Import, format: OutputFormat) {
     });
 }
 
-fn print_summary(name: &str, contents: &BackupSummary, format: OutputFormat) {
+fn print_summary(
+    name: &str,
+    contents: &BackupSummary,
+    segments: Option<Replayed>,
+    format: OutputFormat,
+) {
     let head = &contents.header;
+    let (history_text, history) = describe_history(contents.history);
+    let (segments_text, segments) = segments.as_ref().map(describe_segments).unzip();
     if format == OutputFormat::Json {
         let mut document = serde_json::json!(head);
         if let Some(fields) = document.as_object_mut() {
             fields.insert("file".to_owned(), name.into());
             fields.insert("bytes".to_owned(), contents.bytes.into());
-            fields.insert("state_hash".to_owned(), contents.state.hash.to_string().into());
+            fields.insert("state_hash".to_owned(), contents.state_hash.to_string().into());
+            fields.insert("history".to_owned(), history);
+            fields.extend(segments.map(|segments| ("replay".to_owned(), segments)));
         }
         output::print_line(&document.to_string());
         return;
@@ -293,16 +331,18 @@ fn print_summary(name: &str, contents: &BackupSummary, format: OutputFormat) {
         "{name}: good, {} bytes\n\
          taken      {} from {} ({age})\n\
          cluster    {}, members {}\n\
-         state      {} keys, {} bytes, as of index {} in term {}, hash {}",
+         state      {} keys, {} bytes, as of index {} in term {}, hash {}\n\
+         history    {history_text}{}",
         contents.bytes,
         output::format_utc(head.created_unix_ms),
         head.node,
         head.cluster_id,
         head.members.join(", "),
         head.keys,
-        contents.state.key_value_bytes,
+        contents.key_value_bytes,
         head.index,
         head.term,
-        contents.state.hash,
+        contents.state_hash,
+        segments_text.map(|text| format!("\nthen       {text}")).unwrap_or_default(),
     ));
 }

@@ -57,7 +57,7 @@ enum CliCommand {
     ///
     /// Example: bitacora check ./bitacora-data/node1
     Check(check::CheckArgs),
-    /// Back up a running or stopped node to a file, or verify a backup
+    /// Back up a running or stopped node to a file, or list and verify backups
     ///
     /// A running node keeps serving. The file is renamed into place only when it is complete
     /// and verified.
@@ -69,6 +69,8 @@ enum CliCommand {
     /// Example: bitacora backup s3://bucket/prod/state.bitacora
     ///
     /// Example: bitacora backup verify state.bitacora
+    ///
+    /// Example: bitacora backup list s3://bucket/prod
     #[expect(clippy::doc_markdown, reason = "this is the help text")]
     Backup(backup::BackupArgs),
     /// Restore a backup as a new single-node cluster
@@ -78,6 +80,8 @@ enum CliCommand {
     /// Example: bitacora restore state.bitacora --data-dir ./restored
     ///
     /// Example: bitacora restore s3://bucket/prod --data-dir ./restored
+    ///
+    /// Example: bitacora restore s3://bucket/prod --to 2026-12-31T23:59:00Z --data-dir ./restored
     #[expect(clippy::doc_markdown, reason = "this is the help text")]
     Restore(restore::RestoreArgs),
     /// Generate shell completions

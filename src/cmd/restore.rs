@@ -1,33 +1,34 @@
 //! `bitacora restore FILE`: creates a new cluster of one node from a backup or an etcd snapshot.
 
 use std::fs;
-use std::io::{self, BufRead};
+use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use bitacora_backups::{Archive, HashCheck, Source};
+use bitacora_backups::{Archive, HashCheck, Loaded, Loader, Progress, Source, Target};
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
 use bitacora_cli::options::parse_url;
 use bitacora_cli::output::shell_quote;
 use bitacora_cli::output::{self, OutputFormat};
+use bitacora_cli::progress;
 use bitacora_client::tools::authority;
 use bitacora_config::{
-    Location, MEMORY_MIN_BYTES, MEMORY_PER_STATE_BYTE, describe_oversized_state, load,
+    Location, LogConfig, MEMORY_MIN_BYTES, MEMORY_PER_STATE_BYTE, describe_oversized_state, load,
 };
-use bitacora_consensus::archive::backup::{self, BackupError, VerifiedBackup};
-use bitacora_consensus::archive::restore::{self, RestoreTarget};
+use bitacora_consensus::archive::RestoreTarget;
 use bitacora_consensus::error::{StartError, WalError};
-use bitacora_consensus::identity::{Identity, IdentityError};
+use bitacora_consensus::identity::{self, Identity, IdentityError};
+use bitacora_os::clock::parse_rfc3339;
 use bitacora_os::disk::is_disk_failure;
 use bitacora_os::{Os, process};
-use bitacora_state::{StateView, Token, ValueSink, snapshot};
+use bitacora_state::{StateView, Token, snapshot};
 use bitacora_storage::STATE_DIR;
 use bitacora_tasks::StopToken;
-use bitacora_types::{Index, NodeName, NodeUrl, parse_size};
-use serde_json::json;
+use bitacora_types::{Index, NodeName, NodeUrl, parse_duration, parse_size, whole_ms};
+use serde_json::{Map, Value as Json, json};
 
-use super::archive::{self, cli_error, describe_import};
+use super::archive::{self, cli_error, describe_history, describe_import, describe_segments};
 use super::serve::memory_max_bytes;
 use crate::node::{LOCK_FILE, LOG_DIR};
 
@@ -40,8 +41,12 @@ const SERVICE_DATA_DIR: &str = "/var/lib/bitacora";
 #[derive(Debug, clap::Args)]
 pub struct RestoreArgs {
     /// A backup, or a file from `etcdctl snapshot save`: a path, a URL (s3://, gs://, az://), or -
-    /// for stdin. Of a folder: the newest good backup
+    /// for stdin. Of a folder: the newest generation, with its segments
     file: Location,
+    /// Stop after this index, at a time like 2026-12-31T23:59:00Z, or some time ago, like 10m.
+    /// `bitacora backup list` shows what a folder has
+    #[arg(long, value_name = "WHEN", value_parser = parse_target)]
+    to: Option<Target>,
     /// The data directory of the new node: it must be empty or not exist
     #[arg(long, value_name = "DIRECTORY", value_parser = bitacora_config::parse_path)]
     data_dir: PathBuf,
@@ -65,6 +70,16 @@ pub struct RestoreArgs {
     output: OutputFormat,
 }
 
+fn parse_target(text: &str) -> Result<Target, String> {
+    if let Ok(index) = text.parse() {
+        return Ok(Target::Index(Index::new(index)));
+    }
+    let ago = |age| Os::system().clock.wall_unix_ms().saturating_sub(whole_ms(age));
+    let unix_ms = parse_rfc3339(text).or_else(|| parse_duration(text).ok().map(ago));
+    let expected = "expected an index, a time like 2026-12-31T23:59:00Z, or an age like 10m";
+    Ok(Target::Time { unix_ms: unix_ms.ok_or(expected)? })
+}
+
 /// Restores a backup into an empty data directory.
 pub fn restore(args: &RestoreArgs, stop: &StopToken) -> Result<Exit, CliError> {
     let dir = args.data_dir.display();
@@ -74,27 +89,27 @@ pub fn restore(args: &RestoreArgs, stop: &StopToken) -> Result<Exit, CliError> {
             "{dir} is not empty (it contains {found}): choose an empty or a new directory"
         )));
     }
-    let source = archive::open(&args.file, stop)?;
+    let source = archive::open(&args.file, args.to.unwrap_or(Target::Latest), stop)?;
     let (os, is_new) = (Os::system(), !args.data_dir.exists());
     os.disk.create_dir_all(&args.data_dir).map_err(dir_error)?;
     let _lock = os.disk.lock(&args.data_dir.join(LOCK_FILE)).map_err(dir_error)?;
-    let storage = restore::create_storage(&os, &args.data_dir).map_err(dir_error)?;
-    let mut values = storage.import();
-    let (archive, index) = read_archive(args, source, &os, &mut values)
-        .inspect_err(|_| remove_files(&args.data_dir, is_new))?;
+    let (mut loaded, index) =
+        load_source(args, source, &os).inspect_err(|_| remove_files(&args.data_dir, is_new))?;
     let log_dir = args.data_dir.join(LOG_DIR);
     let target = RestoreTarget {
-        data_dir: &args.data_dir,
         log_dir: &log_dir,
         name: args.node_id.clone(),
         url: args.advertise.clone(),
-        index,
     };
-    let mut state = archive.state().clone();
+    let found = loaded.state.view();
     if args.drop_tokens {
-        state.drop_tokens();
+        loaded.state.drop_tokens();
     }
-    let identity = match restore::restore(&os, (&state, values), &target) {
+    let written = loaded.write_files(&os, index, &target).and_then(|identity| {
+        identity::save(&*os.disk, &args.data_dir, &identity)?;
+        Ok(identity)
+    });
+    let identity = match written {
         Ok(identity) => identity,
         Err(error) => {
             let why = format!("cannot restore into {dir}: {error}. Empty it before you try again");
@@ -105,23 +120,37 @@ pub fn restore(args: &RestoreArgs, stop: &StopToken) -> Result<Exit, CliError> {
             return Ok(if is_caused_by_disk(&error) { Exit::Disk } else { Exit::Error });
         }
     };
-    print_result(args, &archive, &identity, index);
+    print_result(args, &loaded, &found, &identity, index);
     Ok(Exit::Ok)
 }
 
-/// Also returns the index after which the new cluster continues.
-fn read_archive(
-    args: &RestoreArgs,
-    source: Source,
-    os: &Os,
-    values: &mut dyn ValueSink,
-) -> Result<(Archive, Index), CliError> {
-    let hash_check = if args.skip_hash_check { HashCheck::Skipped } else { HashCheck::Required };
-    let archive = Archive::read(source, hash_check, (values, &args.data_dir), load_backup)
-        .map_err(cli_error)?;
-    warn_if_oversized(archive.state().current().estimated_bytes(), state_max_bytes());
-    let index = archive.restored_index(os.clock.wall_unix_ms());
-    Ok((archive, index.map_err(|error| CliError::Other(error.to_string()))?))
+/// Also returns the index at which the new cluster continues.
+fn load_source(args: &RestoreArgs, source: Source, os: &Os) -> Result<(Loaded, Index), CliError> {
+    let mut bar = None;
+    let mut entries = 0;
+    let loader = Loader {
+        os,
+        data_dir: &args.data_dir,
+        table_bytes: LogConfig::table_bytes_within(memory_bytes()),
+        hash_check: if args.skip_hash_check { HashCheck::Skipped } else { HashCheck::Required },
+        progress: &mut |step| match step {
+            // This process may not survive the loading.
+            Progress::Loading(header) => {
+                if let Some(limit) = process::cgroup_memory_limit_bytes() {
+                    warn_if_oversized(snapshot::decoded_bytes_min(header.keys), limit / 2);
+                }
+            }
+            Progress::Replayed(replayed) => {
+                let bar = bar.get_or_insert_with(|| progress::Progress::entries("replaying"));
+                bar.advance(usize::try_from(replayed.entries - entries).unwrap_or(usize::MAX));
+                entries = replayed.entries;
+            }
+        },
+    };
+    let loaded = loader.load(source).map_err(cli_error)?;
+    warn_if_oversized(loaded.state.current().estimated_bytes(), state_max_bytes());
+    let index = loaded.restored_index(os.clock.wall_unix_ms());
+    Ok((loaded, index.map_err(|error| cli_error(error.into()))?))
 }
 
 /// Values are written before the archive is known to be good. If removing them fails, the next
@@ -134,24 +163,17 @@ fn remove_files(data_dir: &Path, is_new: bool) {
     }
 }
 
-/// Warns first if this process may not survive the loading.
-fn load_backup(
-    mut reader: &mut dyn BufRead,
-    values: &mut dyn ValueSink,
-) -> Result<VerifiedBackup, BackupError> {
-    let (header, _) = backup::read_header(&mut reader)?;
-    if let Some(limit) = process::cgroup_memory_limit_bytes() {
-        warn_if_oversized(snapshot::decoded_bytes_min(header.keys), limit / 2);
-    }
-    backup::read_state(reader, header, values)
-}
-
 /// The limit on the index that a node would have in this environment.
 fn state_max_bytes() -> u64 {
+    memory_bytes() / MEMORY_PER_STATE_BYTE
+}
+
+/// The memory limit that a node would have in this environment.
+fn memory_bytes() -> u64 {
     let option = load::environment().into_iter().find(|it| it.0 == "BITACORA_MEMORY_MAX_BYTES");
     let option = option.and_then(|(_, value)| parse_size(&value).ok()).unwrap_or_default();
     let (cgroup, machine) = (process::cgroup_memory_limit_bytes(), process::machine_memory_bytes());
-    memory_max_bytes(option, cgroup, machine) / MEMORY_PER_STATE_BYTE
+    memory_max_bytes(option, cgroup, machine)
 }
 
 fn warn_if_oversized(state_bytes: u64, threshold_bytes: u64) {
@@ -161,32 +183,56 @@ fn warn_if_oversized(state_bytes: u64, threshold_bytes: u64) {
     }
 }
 
-/// Prints what was created and how to start it.
-fn print_result(args: &RestoreArgs, archive: &Archive, identity: &Identity, index: Index) {
-    let (dir, name, url) = (args.data_dir.display(), &args.node_id, &args.advertise);
-    let view = archive.state().current();
-    let (keys, last) = (view.len(), view.applied().map_or(0, |applied| applied.index.get()));
-    let (origin, (field, details)) = match archive {
-        Archive::Backup(VerifiedBackup { header, .. }) => {
-            let old = &header.cluster_id;
-            let text = format!(
-                "(the backup comes from cluster {old}; nodes of the two clusters refuse each other)"
-            );
-            (text, ("from_cluster_id", json!(old)))
-        }
+/// Where the state comes from, as lines and as the fields of a JSON object.
+fn describe_origin(loaded: &Loaded) -> (String, Map<String, Json>) {
+    let mut fields = Map::new();
+    let backup = match &loaded.archive {
+        Archive::Backup(backup) => backup,
         Archive::Etcd(import) => {
             let (text, details) = describe_import(import);
-            (text, ("etcd", details))
+            fields.insert("etcd".to_owned(), details);
+            return (text, fields);
         }
     };
+    let old = &backup.header.cluster_id;
+    let (history_text, history) = describe_history(backup.history);
+    let mut text = format!(
+        "backup     of cluster {old} at index {}; nodes of the two clusters refuse each other\n\
+         history    {history_text}",
+        backup.header.index
+    );
+    fields.insert("from_cluster_id".to_owned(), json!(old));
+    fields.insert("history".to_owned(), history);
+    if let Some((segments_text, segments)) = loaded.replayed.as_ref().map(describe_segments) {
+        text = format!("{text}\nthen       {segments_text}");
+        fields.insert("replay".to_owned(), segments);
+    }
+    (text, fields)
+}
+
+/// Prints what was created and how to start it. `view` is the state with all its tokens.
+fn print_result(
+    args: &RestoreArgs,
+    loaded: &Loaded,
+    view: &StateView,
+    identity: &Identity,
+    index: Index,
+) {
+    let (dir, name, url) = (args.data_dir.display(), &args.node_id, &args.advertise);
+    let keys = view.len();
+    let last = loaded.last().index.get();
+    let (origin, fields) = describe_origin(loaded);
     if args.output == OutputFormat::Json {
         let tokens = tokens(view).filter(|_| !args.drop_tokens);
         let tokens: Vec<_> = tokens.map(|token| token.name.as_str()).collect();
-        let document = json!({
+        let mut document = json!({
             "node": name.as_str(), "data_dir": dir.to_string(), "url": url.as_str(),
-            "cluster_id": identity.cluster.to_string(), field: details,
+            "cluster_id": identity.cluster.to_string(),
             "keys": keys, "index": last, "restored_index": index.get(), "tokens": tokens,
         });
+        if let Some(document) = document.as_object_mut() {
+            document.extend(fields);
+        }
         output::print_line(&document.to_string());
         return;
     }
@@ -195,6 +241,7 @@ fn print_result(args: &RestoreArgs, archive: &Archive, identity: &Identity, inde
          {origin}\n\
          New entries follow index {index}, above all that the old cluster can have used.\n\
          With this data, each node needs a memory limit of at least {} MiB.\n\
+         Set backup_dir on the new nodes again, or they write no backups.\n\
          {}\n{}",
         identity.cluster,
         (view.estimated_bytes() * MEMORY_PER_STATE_BYTE).max(MEMORY_MIN_BYTES).div_ceil(1 << 20),

@@ -49,6 +49,7 @@ fn the_first_inputs_are_written() {
     write_message_seeds();
     write_command_seeds();
     write_snapshot_seeds();
+    write_backup_seeds();
     write_http_seeds();
     for (kind, seed) in bitacora_storage::fuzzing::seeds().iter().enumerate() {
         write_seed("tables", &format!("whole-{kind}"), seed);
@@ -158,11 +159,6 @@ fn write_snapshot_seeds() {
         let body = &bytes[..bytes.len() - 4];
         write_seed("snapshots", &format!("{name}-sealed"), &[&[1], body].concat());
     }
-    let backup = golden("backup.bin");
-    write_seed("snapshots", "backup", &[&[2], &backup[..]].concat());
-    let line = backup.iter().position(|byte| *byte == b'\n').unwrap();
-    let unsealed = [&[3], &backup[..=line], &backup[line + 10..]].concat();
-    write_seed("snapshots", "backup-sealed", &unsealed);
     let identity = concat!(
         r#"{"version":7,"cluster_id":"07070707070707070707070707070707","node":"n","raft_id":1,"#,
         r#""founder":true,"has_log":false,"members":[{"raft_id":1,"name":"n","url":"http://a:1"}]}"#
@@ -171,6 +167,21 @@ fn write_snapshot_seeds() {
     write_seed("snapshots", "made", b"\x05\x03\x01a\x04\x02bc\x02\x01d\x01\x00\xe3\x01e");
     write_seed("snapshots", "made-more", b"\x05\x83\x03abc\x44\x02\x02bc\x02\x01d\x01\x00\x00\x00");
     write_seed("snapshots", "made-none", b"\x05");
+}
+
+fn write_backup_seeds() {
+    for name in ["backup.bin", "backup-history.bin", "backup-segment.bin"] {
+        let bytes = golden(name);
+        let half = &bytes[..bytes.len() / 2];
+        for (suffix, seed) in [
+            ("", [&[1], &bytes[..]].concat()),
+            ("-unsealed", [&[0], &bytes[..]].concat()),
+            ("-half", [&[1], half].concat()),
+            ("-half-unsealed", [&[0], half].concat()),
+        ] {
+            write_seed("backups", &format!("{name}{suffix}"), &seed);
+        }
+    }
 }
 
 fn write_http_seeds() {

@@ -20,6 +20,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 
 use crate::api::Routes;
+use crate::store::Store;
 
 /// How many clients may wait to be accepted, if the system allows so many (`somaxconn`). The kernel
 /// drops packets of further clients, and they try again only after a second.
@@ -67,6 +68,9 @@ pub trait Environment: Send + Sync + 'static {
 
     /// Receives the node's consensus before it starts. A simulation uses it.
     fn observe_consensus(&self, _consensus: &Consensus) {}
+
+    /// The same for its store.
+    fn observe_store(&self, _store: &Store) {}
 
     /// Whether systemd expects notifications.
     fn is_supervised(&self) -> bool {

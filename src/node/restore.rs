@@ -5,26 +5,28 @@
 //!   them. Only files under a marker, and without an identity, are ever removed.
 
 use std::error::Error as StdError;
-use std::io::{self, BufRead};
+use std::io;
 use std::path::Path;
 
-use bitacora_backups::{Archive, Error, Folder, HashCheck, Source};
-use bitacora_config::Config;
-use bitacora_consensus::archive::backup::{self, BackupError, VerifiedBackup};
-use bitacora_consensus::archive::restore::{self, RestoreTarget};
+use bitacora_backups::{Catalog, Error, Folder, HashCheck, Loader, Progress, Source, Target};
+use bitacora_config::{Config, Location, RestorePoint};
+use bitacora_consensus::archive::RestoreTarget;
 use bitacora_consensus::identity::{self, Identity, IdentityError, InitialMember};
 use bitacora_consensus::members::bootstrap::new_cluster::{BootstrapError, Bootstrapper, Restore};
 use bitacora_os::Os;
+use bitacora_os::clock::rfc3339;
 use bitacora_os::disk::{self, Disk};
 use bitacora_peer::BoxFuture;
-use bitacora_state::ValueSink;
 use bitacora_storage::STATE_DIR;
 use bitacora_tasks::StopToken;
+use bitacora_types::Index;
 
 use super::shared_directory::SharedDirectory;
 use super::{LOG_DIR, Node};
 
 const MARKER_FILE: &str = "restoring";
+/// The log gets a line after so many segments.
+const SEGMENTS_PER_LOG_LINE: u64 = 1000;
 
 impl Node {
     /// Bootstraps, restores or joins a cluster.
@@ -58,10 +60,8 @@ impl Restore for Node {
             };
             let stop = tasks.stop_token();
             let done = tasks.spawn_blocking("restore", move || {
-                find_source(&config, is_backup_dir, &stop)
-                    .map_err(|error| describe(&error))?
-                    .map(|it| write_files(it, &config, &os).map_err(|it| describe(&it)))
-                    .transpose()
+                let restore = RestoreFrom { config: &config, os: &os, stop: &stop };
+                restore.run(is_backup_dir).map_err(|error| describe(&restore.advise(&*error)))
             });
             done.await.map_err(|failure| describe(&failure))?
         })
@@ -101,64 +101,138 @@ pub(super) fn finish(disk: &dyn Disk, data_dir: &Path) -> Result<(), IdentityErr
     Ok(disk.sync_dir(data_dir)?)
 }
 
-/// `None` if the cluster may start empty. Only its own folder is empty before its first start. Any
-/// other empty location is a mistake, and so is a missing directory: its volume may not be mounted.
-fn find_source(
-    config: &Config,
-    is_backup_dir: bool,
-    stop: &StopToken,
-) -> Result<Option<Source>, Error> {
-    let Some(from) = &config.backups.restore_from else { return Ok(None) };
-    let report = |line: &str| tracing::warn!(event = "restoring", "{line}");
-    if !is_backup_dir {
-        let source = Source::open(from, stop, &report)?;
-        if let Some(dir) = &config.backups.dir {
-            report(&format!(
+struct RestoreFrom<'a> {
+    config: &'a Config,
+    os: &'a Os,
+    stop: &'a StopToken,
+}
+
+impl RestoreFrom<'_> {
+    /// `None` if the cluster may start empty.
+    fn run(&self, is_backup_dir: bool) -> Result<Option<Identity>, Box<dyn StdError>> {
+        let Some(from) = &self.config.backups.restore_from else { return Ok(None) };
+        let target = self.target(from)?;
+        let source = if is_backup_dir {
+            self.open_backup_dir(from, target)?
+        } else {
+            self.open(from, target)?
+        };
+        source.map(|source| self.write_files(source)).transpose()
+    }
+
+    /// Checks that `restore_to` is meant for the backups that the folder has now.
+    fn target(&self, from: &Location) -> Result<Target, Box<dyn StdError>> {
+        let Some(point) = self.config.backups.restore_to else { return Ok(Target::Latest) };
+        let folder = Folder::open(from, self.os, self.stop)?;
+        let catalog = folder.catalog()?;
+        let end = folder.end(&catalog)?.ok_or("restore_to needs a folder with generations")?;
+        if end.get() == point.end {
+            return Ok(Target::Index(Index::new(point.index)));
+        }
+        if is_of_earlier_cluster(point, &catalog) {
+            warn(&format!("restore_to = {point} was for an earlier cluster, and is ignored"));
+            return Ok(Target::Latest);
+        }
+        Err(format!(
+            "restore_to is {point}, but the backups end at index {end}. To lose all entries after \
+             index {0}, set it to {0}:{end}. To keep them, remove it",
+            point.index
+        )
+        .into())
+    }
+
+    /// An empty location is a mistake, and so is a missing directory: its volume may not be mounted.
+    fn open(&self, from: &Location, target: Target) -> Result<Option<Source>, Error> {
+        let source = Source::open(from, target, self.os, self.stop, &warn)?;
+        if let Some(dir) = &self.config.backups.dir {
+            warn(&format!(
                 "restore_from ignores any newer backup in {dir}. After this restore, set it to \
                  backup_dir or remove it, or the next restore uses {from} again"
             ));
         }
-        return Ok(Some(source));
+        Ok(Some(source))
     }
-    let folder = Folder::open(from, stop)?;
-    let listing = match folder.list()? {
-        // Any page with the status 200 looks like an empty listing.
-        listing if listing.is_empty() => folder.probe(&config.node.name)?,
-        listing => listing,
-    };
-    if listing.is_empty() {
-        tracing::warn!(
-            event = "nothing_to_restore",
-            "{from} is empty, so a new cluster starts empty"
+
+    /// The cluster's own folder is empty before its first start.
+    fn open_backup_dir(&self, dir: &Location, target: Target) -> Result<Option<Source>, Error> {
+        let folder = Folder::open(dir, self.os, self.stop)?;
+        let listing = match folder.list()? {
+            // Any page with the status 200 looks like an empty listing.
+            listing if listing.is_empty() => folder.probe(&self.config.node.name)?,
+            listing => listing,
+        };
+        if listing.is_empty() {
+            tracing::warn!(
+                event = "nothing_to_restore",
+                "{dir} is empty, so a new cluster starts empty"
+            );
+            return Ok(None);
+        }
+        Source::open_folder(&folder, listing, target, &warn).map(Some)
+    }
+
+    fn write_files(&self, source: Source) -> Result<Identity, Box<dyn StdError>> {
+        let Self { config, os, .. } = *self;
+        let data_dir = config.node.data_dir.as_path();
+        let file = source.name.clone();
+        tracing::info!(event = "restoring", bytes = source.length, "restoring {file}");
+        disk::replace_file(&*os.disk, data_dir, MARKER_FILE, b"")?;
+        let loader = Loader {
+            os,
+            data_dir,
+            table_bytes: config.log.table_bytes,
+            hash_check: HashCheck::Required,
+            progress: &mut log_progress,
+        };
+        let loaded = loader.load(source)?;
+        let index = loaded.restored_index(os.clock.wall_unix_ms())?;
+        tracing::info!(
+            event = "restoring",
+            keys = loaded.state.current().len(),
+            last_index = loaded.last().index.get(),
+            last_time = loaded.state.current().history_end_unix_ms().map(rfc3339),
+            "{file} is good"
         );
-        return Ok(None);
+        let target = RestoreTarget {
+            log_dir: &data_dir.join(LOG_DIR),
+            name: config.node.name.clone(),
+            url: config.node.advertise.clone(),
+        };
+        Ok(loaded.write_files(os, index, &target)?)
     }
-    Source::open_newest(&folder, listing, &report).map(Some)
+
+    /// Says how to accept a loss.
+    fn advise(&self, error: &(dyn StdError + 'static)) -> String {
+        let Some(Error::Incomplete { last, .. }) = error.downcast_ref() else {
+            return error.to_string();
+        };
+        let end = self.config.backups.restore_from.as_ref().and_then(|from| {
+            let folder = Folder::open(from, self.os, self.stop).ok()?;
+            folder.end(&folder.catalog().ok()?).ok()?
+        });
+        // The next attempt lists the folder again.
+        let end = end.map_or_else(|| "END".to_owned(), |end| end.to_string());
+        format!("{error}. To accept the loss of the later entries, set restore_to to {last}:{end}")
+    }
 }
 
-fn write_files(source: Source, config: &Config, os: &Os) -> Result<Identity, Box<dyn StdError>> {
-    let (data_dir, file) = (config.node.data_dir.as_path(), source.name.clone());
-    tracing::info!(event = "restoring", bytes = source.length, "restoring {file}");
-    disk::replace_file(&*os.disk, data_dir, MARKER_FILE, b"")?;
-    let storage = restore::create_storage(os, data_dir)?;
-    let mut values = storage.import();
-    let sink: &mut dyn ValueSink = &mut values;
-    let archive = Archive::read(source, HashCheck::Required, (sink, data_dir), load_backup)?;
-    let target = RestoreTarget {
-        data_dir,
-        log_dir: &data_dir.join(LOG_DIR),
-        name: config.node.name.clone(),
-        url: config.node.advertise.clone(),
-        index: archive.restored_index(os.clock.wall_unix_ms())?,
-    };
-    tracing::info!(event = "restoring", keys = archive.state().current().len(), "{file} is good");
-    Ok(restore::write_files(os, (archive.state(), values), &target)?)
+/// Whether `point` fits a cluster in the folder, and a later one has written a full backup since.
+fn is_of_earlier_cluster(point: RestorePoint, catalog: &Catalog) -> bool {
+    let generations = catalog.generations.iter();
+    let Some(newest) = generations.clone().rfind(|it| it.full.is_some()) else { return false };
+    let mut earlier = generations.filter(|it| it.name.index.get() <= point.end).peekable();
+    earlier.peek().is_some() && earlier.all(|it| it.name.cluster_id != newest.name.cluster_id)
 }
 
-fn load_backup(
-    mut reader: &mut dyn BufRead,
-    values: &mut dyn ValueSink,
-) -> Result<VerifiedBackup, BackupError> {
-    let (header, _) = backup::read_header(&mut reader)?;
-    backup::read_state(reader, header, values)
+fn warn(line: &str) {
+    tracing::warn!(event = "restoring", "{line}");
+}
+
+fn log_progress(progress: Progress<'_>) {
+    if let Progress::Replayed(replayed) = progress
+        && replayed.segments.is_multiple_of(SEGMENTS_PER_LOG_LINE)
+    {
+        let index = replayed.last.get();
+        tracing::info!(event = "restoring", index, "replayed {} segments", replayed.segments);
+    }
 }

@@ -21,10 +21,11 @@ impl RunningNode {
         }
     }
 
-    /// Stops in order: transfers leadership, drains the connections, stops consensus, closes the
-    /// log.
+    /// Stops in order: transfers leadership, drains the connections, saves the last entries, stops
+    /// consensus, closes the log.
     pub(super) async fn stop(self, node: &Node, transfer_leadership: bool, drain_max: Duration) {
         tracing::info!(event = "shutdown", "the node is stopping");
+        let has_led = self.consensus.raft.status().role == Role::Leader;
         let transfer_error = if transfer_leadership {
             // Meanwhile, requests wait for the new leader and are forwarded to it.
             self.consensus
@@ -51,6 +52,9 @@ impl RunningNode {
             |error: &TransferError| leads && !matches!(error, TransferError::NotLeader);
         if let Some(error) = transfer_error.filter(has_failed) {
             tracing::warn!(event = "transfer_failed", %error, "the node stops while it leads");
+        }
+        if transfer_leadership && (has_led || status.role == Role::Leader) {
+            self.store.save_last_entries().await;
         }
         // A write that waits for disk space would keep consensus from stopping.
         self.log.stop_waiting_for_space();

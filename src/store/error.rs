@@ -274,6 +274,12 @@ pub enum StoreError {
     )]
     Compacted { first: Index, first_unix_ms: Option<u64> },
     #[error(
+        "the entries from index {first} on were lost: the cluster was restored without them, at index \
+         {restore}. Read from an index before or after them; a watch with state=true sends the \
+         current keys first"
+    )]
+    Lost { first: Index, restore: Index },
+    #[error(
         "a leader's clock was wrong, so the records from index {first} to {last} may be before or \
          after this time. Choose an index instead: bitacora log --since {first} --until {last}"
     )]
@@ -353,6 +359,7 @@ impl From<ReadError> for StoreError {
             ReadError::Compacted { complete_from, oldest_unix_ms } => {
                 Self::Compacted { first: complete_from, first_unix_ms: oldest_unix_ms }
             }
+            ReadError::Lost { first, restore } => Self::Lost { first, restore },
             ReadError::AmbiguousTime { first, last } => Self::AmbiguousTime { first, last },
             ReadError::Damaged(_) => Self::Damaged(error),
             ReadError::Removed => {
@@ -408,7 +415,7 @@ impl StoreError {
             Self::AmbiguousTime { .. } | Self::AmbiguousAge(_) => {
                 (ErrorCode::AmbiguousTime, NotApplied, None)
             }
-            Self::Compacted { .. } => (ErrorCode::Compacted, NotApplied, None),
+            Self::Compacted { .. } | Self::Lost { .. } => (ErrorCode::Compacted, NotApplied, None),
             Self::ReadTimeout { .. } | Self::Behind { .. } => {
                 (ErrorCode::Timeout, NotApplied, None)
             }

@@ -9,7 +9,6 @@
 //!   returns everything up to it.
 
 mod admission;
-mod backups;
 mod blocking;
 mod credentials;
 pub mod doctor;
@@ -31,7 +30,9 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bitacora_config::{LimitsConfig, TimingConfig};
+use bitacora_backups::Schedule;
+use bitacora_config::{Config, TimingConfig};
+use bitacora_consensus::archive::StateCopy;
 use bitacora_consensus::identity::Identity;
 use bitacora_consensus::{Consensus, Divergence};
 use bitacora_os::{Os, lock};
@@ -40,7 +41,6 @@ use bitacora_telemetry::Metrics;
 use bitacora_types::{NodeName, RaftId, Term};
 use tokio::time::Instant;
 
-pub use self::backups::CORRUPT_BACKUP_ADVICE;
 pub use self::blocking::{STREAM_READ_TIMEOUT, into_batches};
 pub use self::credentials::{Credentials, TokenLookup};
 pub use self::error::{
@@ -57,7 +57,7 @@ pub use self::subscriptions::{Subscriber, SubscriptionId, Topic};
 pub use self::tokens::GRACE_DEFAULT;
 pub use self::undo::{LeaseConflict, Revert, Undo, UndoError};
 pub use self::write::{Acks, Receipt, VoterAck, WriteOptions, rejection_error};
-pub use bitacora_consensus::archive::backup::{Backup, verify_chunks};
+pub use bitacora_backups::{Backup, BackupStatus, CORRUPT_BACKUP_ADVICE, Content, verify_chunks};
 pub use bitacora_consensus::followers::{
     CatchUp, DiskSpace, LogSync, SnapshotProgress, SpaceLevel, VoteRecord,
 };
@@ -82,7 +82,7 @@ struct Inner {
     consensus: Consensus,
     tasks: Tasks,
     refuses_writes: AtomicBool,
-    backup_error: Mutex<Option<String>>,
+    backups: Option<Schedule>,
     credentials: Mutex<Arc<Credentials>>,
     backlog_max_bytes: u64,
     state_max_bytes: u64,
@@ -120,28 +120,29 @@ impl Leadership {
 }
 
 impl Store {
-    /// Creates a store on top of a running consensus.
+    /// Creates a store on top of a running consensus, and starts its scheduled backups.
     pub fn new(
         consensus: Consensus,
         os: Os,
-        limits: &LimitsConfig,
-        metrics: Arc<Metrics>,
+        config: &Config,
+        metrics: &Arc<Metrics>,
         tasks: Tasks,
     ) -> Self {
         let me = consensus.cluster.identity().name.clone();
         let leases = Arc::default();
+        let limits = &config.limits;
         let inner = Inner {
+            backups: Schedule::start(config, &consensus, &os, &tasks, metrics),
             consensus,
             tasks,
-            backup_error: Mutex::default(),
             credentials: Mutex::default(),
             large_preload: Mutex::default(),
             refuses_writes: AtomicBool::new(false),
             backlog_max_bytes: limits.backlog_max_bytes,
             state_max_bytes: limits.state_max_bytes,
-            writers: Mutex::new(Writers::new(&metrics)),
+            writers: Mutex::new(Writers::new(metrics)),
             os,
-            metrics,
+            metrics: metrics.clone(),
             me,
             leases,
             subscriptions: Mutex::default(),
@@ -254,12 +255,25 @@ impl Store {
     /// # Errors
     /// [`StoreError::NoLeader`] if this node has not received the data of its cluster yet, and
     /// [`StoreError::Diverged`].
-    pub fn backup(&self) -> Result<Backup, StoreError> {
+    pub fn backup(&self, content: Content) -> Result<Backup, StoreError> {
         self.check_not_fenced()?;
-        let backup = Backup::create(&self.inner.consensus.raft);
-        let backup = backup.map_err(|error| StoreError::Internal { reason: error.to_string() })?;
-        let joined_at = self.identity().joined.map_or(0, |joined| joined.at.get());
-        backup.filter(|backup| backup.header.index >= joined_at).ok_or(StoreError::NoLeader)
+        let joined_at = self.identity().joined.map(|joined| joined.at);
+        let copy = StateCopy::of_running(&self.inner.consensus.raft);
+        let copy = copy.filter(|copy| Some(copy.applied.index) >= joined_at);
+        Backup::new(copy.ok_or(StoreError::NoLeader)?, content, self.wall_unix_ms())
+            .map_err(|error| StoreError::Internal { reason: error.to_string() })
+    }
+
+    /// The state of the scheduled backups; `None` without `backup_dir`.
+    pub fn backup_status(&self) -> Option<BackupStatus> {
+        self.inner.backups.as_ref().map(Schedule::status)
+    }
+
+    /// See [`Schedule::save_last_entries`].
+    pub async fn save_last_entries(&self) {
+        if let Some(backups) = &self.inner.backups {
+            backups.save_last_entries().await;
+        }
     }
 
     /// The status of this node: role, term, members, progress.

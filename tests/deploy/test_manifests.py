@@ -399,6 +399,7 @@ def test_chart_with_all_values_under_another_name_is_consistent(schemas, tmp_pat
         "certificates": {"db.example.com": {"write": ['a"b']}, "blocked": {}},
         "extraEnv": [{"name": "BITACORA_HISTORY_MAX_AGE", "value": "7d"}],
         "backup": {"url": "s3://backups/orders", "existingSecret": "s3"},
+        "restore": {"to": "500:812"},
     }
     (tmp_path / "values.yaml").write_text(yaml.safe_dump(values))
     arguments = [chart, "--kube-version=1.34.0", "--values", tmp_path / "values.yaml"]
@@ -412,6 +413,7 @@ def test_chart_with_all_values_under_another_name_is_consistent(schemas, tmp_pat
     env = kustomized.environment(documents, "orders-bitacora-0")
     assert env["BITACORA_MEMORY_MAX_BYTES"] == str(1 << 30)
     assert env["BITACORA_RESTORE_FROM"] == env["BITACORA_BACKUP_DIR"] == "s3://backups/orders"
+    assert (env["BITACORA_BACKUP_INTERVAL"], env["BITACORA_RESTORE_TO"]) == ("10s", "500:812")
     declared = declared_credentials(documents)
     assert declared["tokens"]["web.1"] == {"name": "web", "key": "token", "read": [""]}
     assert declared["certificates"] == values["certificates"]

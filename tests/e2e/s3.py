@@ -45,8 +45,9 @@ class Server(Process):
     def get(self, path):
         return subprocess.check_output([*CURL.split(), f"{self.url}/{path}"])
 
-    def put(self, path, body=b""):
+    def put(self, path, body=b"", headers=()):
         command = [*CURL.split(), "-X", "PUT", "--data-binary", "@-", f"{self.url}/{path}"]
+        command += [f"-H{header}" for header in headers]
         subprocess.run(command, input=body, check=True)
 
     def keys(self, bucket):

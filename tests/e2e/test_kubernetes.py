@@ -462,7 +462,7 @@ def test_a_deleted_namespace_returns_from_its_backup_in_s3(local):
     variables = [f"{name}={value}" for name, value in s3.client_env(url).items()]
     (local.directory / "s3.env").write_text("\n".join(variables))
     app = Installation(local, "from-s3")
-    app.values["backup"] = {"url": "s3://backups/prod", "interval": "2s", "existingSecret": "s3"}
+    app.values["backup"] = {"url": "s3://backups/prod", "existingSecret": "s3"}
     app.values["tokens"] = {"app": {"existingSecret": "app-token", "read": ["app/"]}}
     generate, store_token = guide("app-token").split("\n", 1)
     install = f'kubectl create namespace "$NS"\nstore_secret\n{guide("s3.env")}{store_token}apply'
@@ -479,14 +479,18 @@ def test_a_deleted_namespace_returns_from_its_backup_in_s3(local):
         "k get statefulset bitacora -o jsonpath={.metadata.generation}; b token list -o json"
     )
     assert app.sh(unchanged) == app.sh(f"apply >/dev/null; {unchanged}")
+    app.wait("b backup list s3://backups/prod -o json | grep -c '\"verified\":true'")
     app.sh("b put app/colour blue")
-    app.wait("b backup verify s3://backups/prod | grep -c ' 1 keys'")
+    # Only the leader's last upload is likely to have this write.
+    mistake = json.loads(app.sh("b put app/colour wrong -o json"))["index"]
     app.sh('kubectl delete namespace "$NS"')
     app.sh(install)
     app.wait_for_voters(3)
     address = app.sh("k get pod bitacora-2 -o jsonpath={.status.podIP}")
     read = "on control curl -sSfk --oauth2-bearer $(cat app.token)"
     read += f" https://{address}:5000/v1/kv/app/colour"
+    assert app.sh(read) == "wrong"
+    app.sh(f"b undo {mistake}")
     assert app.sh(read) == "blue"
     app.sh(guide("app-token") + 'k annotate pods -l "$NODES" token=rotated')
     app.wait(read)

@@ -8,7 +8,9 @@ import os
 import shutil
 import subprocess
 import threading
+import time
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -46,15 +48,19 @@ def put(node, value, key="key"):
     return json.loads(body)["index"]
 
 
-def wait_for_backup(store, node, index):
-    """Returns the key of a backup that has this entry."""
-    prefix = f"prod/{node.heartbeat()['cluster_id']}-"
+def wait_for_backup(index, *nodes):
+    """Waits until a leader reports that a restore would reach this entry."""
 
-    def find():
-        own = (key for key in store.keys("backups") if key.startswith(prefix))
-        return next((key for key in own if key >= f"{prefix}{index:020}"), None)
+    def is_saved():
+        reports = (json.loads(node.request("/v1/node")[1]) for node in nodes)
+        return any((report.get("backup_index") or 0) >= index for report in reports)
 
-    return eventually(f"a backup of entry {index}", find, 120)
+    eventually(f"a backup of entry {index}", is_saved, 120)
+
+
+def generations(env):
+    lines = run(env, "backup", "list", FOLDER, "-o", "json").stdout.splitlines()
+    return [row for row in map(json.loads, lines) if row["generation"]]
 
 
 def wait_for_text(node, path, text):
@@ -67,13 +73,30 @@ def wipe(directory, nodes):
         shutil.rmtree(directory / node.name)
 
 
+def begin_generation(env, node):
+    """A discard begins one."""
+    wait_for_backup(put(node, b"saved"), node)
+    index = put(node, b"discarded")
+    run({}, "discard", "--until", str(index), "--url", node.url)
+
+    def is_verified():
+        return any(it["first_index"] > index and it["verified"] for it in generations(env))
+
+    eventually("a new generation", is_verified, 120)
+
+
 def test_the_schedule_prunes_only_its_own_backups_and_outlasts_an_outage(store, tmp_path):
     foreign = f"prod/{'0' * 32}-{1:020}.bitacora"
     store.put(f"backups/{foreign}", b"of another cluster")
     with Node(tmp_path, env=store.env | SCHEDULE | {"AWS_TIMEOUT": "2s"}) as node:
         wait_until_ready(node.url)
-        keys = [wait_for_backup(store, node, put(node, b"%d" % number)) for number in range(3)]
-        eventually("two are kept", lambda: store.keys("backups") == [foreign, *keys[1:]])
+        for _ in range(3):
+            begin_generation(store.env, node)
+        kept = [3, 4]
+        eventually(
+            "two are kept", lambda: [it["generation"] for it in generations(store.env)] == kept
+        )
+        assert foreign in store.keys("backups")
         with store.frozen():
             # Each write must succeed.
             eventually(
@@ -84,12 +107,71 @@ def test_the_schedule_prunes_only_its_own_backups_and_outlasts_an_outage(store, 
                 120,
             )
             assert node.metric('bitacora_snapshots_total{op="create",result="error"}') > 0
-        wait_for_backup(store, node, put(node, b"after"))
+        wait_for_backup(put(node, b"after"), node)
         eventually(
             "it recovers", lambda: b"backup_failed" not in node.request("/v1/cluster/doctor")[1]
         )
-    for key in store.keys("backups")[1:]:
-        run(store.env, "backup", "verify", f"s3://backups/{key}")
+    run(store.env, "backup", "verify", FOLDER)
+
+
+def test_all_nodes_are_lost_under_load_with_at_most_15_seconds_of_writes(store, tmp_path):
+    options = {"BITACORA_BACKUP_DIR": FOLDER, "BITACORA_RESTORE_FROM": FOLDER}
+    acknowledged = {}
+    done = threading.Event()
+
+    def write(cluster, client):
+        """20 writes a second."""
+        for number in range(100_000):
+            node = cluster.nodes[number % 3]
+            key = f"load/{client}/{number}"
+            if node.request(f"/v1/kv/{key}?timeout=5s", "PUT", b"x")[0] == 200:
+                acknowledged[key] = time.monotonic()
+            if done.wait(0.045):
+                return
+
+    with Cluster(tmp_path, store.env | options) as cluster, ThreadPoolExecutor(5) as pool:
+        put(cluster.nodes[0], b"good")
+        mistake = put(cluster.nodes[0], b"wrong")
+        writers = [pool.submit(write, cluster, client) for client in range(5)]
+        try:
+            for count in (1000, 2000, 3000, 3700):
+                eventually(f"{count} writes", lambda: len(acknowledged) >= count, 300)  # noqa: B023
+                if count < 3700:
+                    cluster.kill_leader()
+            wipe(tmp_path, cluster.nodes)
+        finally:
+            done.set()
+        for writer in writers:
+            writer.result()
+        for node in cluster.nodes:
+            node.start()
+        cluster.wait_until_ready()
+        url = ("--url", cluster.nodes[0].url)
+        lines = run({}, "export", "load/", *url).stdout.splitlines()
+        lost = acknowledged.keys() - {json.loads(line).get("key") for line in lines}
+        last = max(acknowledged.values())
+        lost_s = last - min((acknowledged[key] for key in lost), default=last)
+        logging.info("%d of %d writes are lost, %.1f s", len(lost), len(acknowledged), lost_s)
+        assert lost_s <= 15
+        run({}, "undo", str(mistake), *url)
+        assert cluster.nodes[0].request("/v1/kv/key") == (200, b"good")
+
+
+def test_a_bucket_with_object_lock_gets_generations(store, tmp_path):
+    store.put("locked", headers=["x-amz-bucket-object-lock-enabled: true"])
+    rule = "<DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention>"
+    lock = f"<ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule>{rule}</Rule>"
+    document = f"<ObjectLockConfiguration>{lock}</ObjectLockConfiguration>"
+    store.put("locked?object-lock=", document.encode())
+    folder = "s3://locked/prod"
+    env = store.env | SCHEDULE | {"BITACORA_BACKUP_DIR": folder, "AWS_CHECKSUM_ALGORITHM": "sha256"}
+    with Node(tmp_path, env=env) as node:
+        wait_until_ready(node.url)
+        wait_for_backup(put(node, b"first"), node)
+        index = put(node, b"second")
+        wait_for_backup(index, node)
+    restored = run(store.env, "restore", folder, "--data-dir", tmp_path / "new", "-o", "json")
+    assert json.loads(restored.stdout)["index"] == index
 
 
 @pytest.mark.parametrize(
@@ -157,7 +239,7 @@ def test_a_restore_replaces_only_the_bootstrap(store, tmp_path):
     with Cluster(tmp_path, store.env | SCHEDULE | {"BITACORA_RESTORE_FROM": FOLDER}) as cluster:
         first, second, third = cluster.nodes
         old_id = first.heartbeat()["cluster_id"]
-        wait_for_backup(store, first, put(first, b"saved"))
+        wait_for_backup(put(first, b"saved"), *cluster.nodes)
 
         wipe(tmp_path, [first])
         with second.frozen(), third.frozen():
@@ -179,8 +261,8 @@ def test_a_restore_replaces_only_the_bootstrap(store, tmp_path):
         assert new_id != old_id and third.request("/v1/kv/key") == (200, b"saved")
 
         # The folder now has the backups of two clusters.
-        newest = wait_for_backup(store, first, put(first, b"later"))
-        assert newest in run(store.env, "backup", "verify", FOLDER).stdout
+        wait_for_backup(put(first, b"later"), *cluster.nodes)
+        assert new_id in run(store.env, "backup", "verify", FOLDER).stdout
 
 
 @pytest.mark.parametrize("source", [FOLDER, "s3://backups/typo", "s3://missing/prod"])
@@ -206,7 +288,7 @@ def test_a_restore_is_discarded_if_the_old_disks_return_meanwhile(store, tmp_pat
     with Cluster(tmp_path, store.env | SCHEDULE | {"BITACORA_RESTORE_FROM": FOLDER}) as cluster:
         first, *others = cluster.nodes
         old_id = first.heartbeat()["cluster_id"]
-        wait_for_backup(store, first, put(first, b"saved"))
+        wait_for_backup(put(first, b"saved"), *cluster.nodes)
         with store.frozen():
             put(first, b"later")
             for node in cluster.nodes:

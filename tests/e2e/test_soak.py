@@ -216,15 +216,13 @@ def restore_last_backup(cluster: LimitedCluster) -> Node:
     """Waits for a scheduled backup with all writes, and starts a node from it under the limit."""
     index, directory = cluster.call("DELETE", "/v1/kv/none")["index"], cluster.directory
 
-    def find():
-        files = (directory / "backups").glob("*.bitacora")
-        return next((it for it in files if int(it.stem.split("-")[1]) >= index), None)
+    def is_saved() -> bool:
+        report = cluster.call("GET", "/v1/node", node=cluster.leader())
+        return (report["backup_index"] or 0) >= index
 
-    backup, launcher, port = (
-        eventually("a backup", find, 90),
-        cluster.launcher("new"),
-        free_ports(1)[0],
-    )
+    # The pause between full backups grows while the disks are full.
+    eventually("a backup", is_saved, 900)
+    backup, launcher, port = directory / "backups", cluster.launcher("new"), free_ports(1)[0]
     options = [
         "--node-id=new",
         f"--advertise=http://127.0.0.1:{port}",
@@ -240,7 +238,7 @@ def restore_last_backup(cluster: LimitedCluster) -> Node:
 @pytest.mark.timeout(LOAD_S + 2400)
 @pytest.mark.parametrize("limit_mib", LIMITS_MIB)
 def test_no_node_is_killed_and_no_write_is_lost(tmp_path, limit_mib):
-    options = ["--backup-dir=backups", "--backup-interval=20s", "--backups-kept=2"]
+    options = ["--backup-dir=backups", "--backups-kept=2"]
     if limit_mib == LIMITS_MIB[SEED % 2]:
         options += thread_options(limit_mib)
     logging.info("BITACORA_SOAK_SEED=%d: %s", SEED, " ".join(options))

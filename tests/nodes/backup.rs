@@ -2,53 +2,53 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 
 use serde_json::Value as Json;
 
-use crate::fixtures::backup::{EXIT_CORRUPT, expect_exit, path, run};
+use crate::fixtures::backup::{EXIT_CORRUPT, expect_exit, path, run, wait_until_saved};
 use crate::support;
-use support::cluster::Cluster;
-use support::http::put;
-use support::{BITACORA, WAIT_TIMEOUT, eventually, process};
-
-/// The index in the name of a scheduled backup.
-fn backup_index(file: &Path) -> Option<u64> {
-    file.file_stem()?.to_str()?.split('-').nth(1)?.parse().ok()
-}
+use support::cluster::{Cluster, Node};
+use support::http::{get, post, put};
+use support::{BITACORA, process};
 
 #[test]
-fn the_leader_writes_backups_on_a_schedule_and_keeps_the_newest_ones() {
+fn a_restore_has_the_writes_and_the_records_of_two_leaders() {
     let dir = tempfile::tempdir().unwrap();
-    let flags = ["--backup-dir", path(dir.path()), "--backup-interval", "1s"];
-    let mut cluster = Cluster::start(3, &[&flags[..], &["--backups-kept", "2"]].concat());
-    let files = || {
-        let names = fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());
-        let mut names: Vec<_> =
-            names.filter(|name| name.extension() == Some("bitacora".as_ref())).collect();
-        names.sort();
-        names
+    let folder = path(dir.path());
+    let mut cluster = Cluster::start(3, &["--backup-dir", folder, "--backup-interval", "1s"]);
+    let write = |node: &Node, value: &str| {
+        let written = node.send(&put("/v1/kv/colour?timeout=20s", value)).expect_status(200);
+        written.field("index").as_u64().unwrap()
     };
-    let mut seen = Vec::new();
-    for round in 0..3 {
-        let leader = &cluster.nodes[cluster.leader()];
-        let written = leader.send(&put("/v1/kv/round", round.to_string())).expect_status(200);
-        let newest = eventually("a backup has the write", WAIT_TIMEOUT, || {
-            files().pop().filter(|newest| backup_index(newest) >= written.field("index").as_u64())
-        });
-        expect_exit(&run(&["backup", "verify", path(&newest)]), 0);
-        assert_eq!(fs::metadata(&newest).unwrap().permissions().mode() & 0o777, 0o600);
-        seen.push(newest);
-        if round == 1 {
-            // The next leader continues the schedule.
-            let leader = cluster.leader();
-            cluster.nodes[leader].stop();
-        }
+    let leader = cluster.leader();
+    wait_until_saved(&cluster, write(&cluster.nodes[leader], "blue"));
+    cluster.nodes[leader].kill();
+    let mistake = write(&cluster.nodes[(leader + 1) % 3], "wrong");
+    wait_until_saved(&cluster, mistake);
+    for other in [1, 2] {
+        cluster.nodes[(leader + other) % 3].kill();
     }
-    // The first entry of the next leader may have a backup of its own.
-    let left =
-        eventually("two are left", WAIT_TIMEOUT, || Some(files()).filter(|left| left.len() == 2));
-    assert!(left[0] >= seen[1] && left[1] == seen[2], "{left:?} of {seen:?}");
+
+    let listed = expect_exit(&run(&["backup", "list", folder, "-o", "json"]), 0).0;
+    let newest: Json = serde_json::from_str(listed.lines().last().unwrap()).unwrap();
+    assert!(newest["last_index"].as_u64() >= Some(mistake), "{listed}");
+    let full = dir.path().join(newest["file"].as_str().unwrap());
+    assert_eq!(fs::metadata(full).unwrap().permissions().mode() & 0o777, 0o600);
+
+    let restored = Cluster::start(1, &["--restore-from", folder]);
+    let node = &restored.nodes[0];
+    assert_eq!(node.send(&get("/v1/kv/colour")).text(), "wrong");
+    node.shell(&format!("bitacora undo {mistake}"), 0);
+    assert_eq!(node.send(&get("/v1/kv/colour")).text(), "blue");
+    let (log, _) = node.shell("bitacora log --kind restore", 0);
+    assert!(log.contains("restore of a backup that ends at"), "{log}");
+    let lost = mistake + 1000;
+    for target in ["/v1/watch?from=", "/v1/log?from=", "/v1/kv/colour?at="] {
+        let refused = node.send(&get(format!("{target}{lost}"))).expect_status(410);
+        assert!(refused.text().contains("were lost"), "{refused}");
+    }
+    let old_revision = format!(r#"{{"key":"Y29sb3Vy","revision":{mistake}}}"#);
+    assert!(node.send(&post("/v3/kv/range", old_revision)).text().contains("compacted"));
 }
 
 #[test]

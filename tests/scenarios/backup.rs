@@ -33,7 +33,8 @@ fn a_backup_that_is_interrupted_leaves_no_file() {
     let (mut connection, _) = node.accept().unwrap();
     connection.read_exact(&mut [0]).unwrap();
     let head = "HTTP/1.1 200 OK\r\nBitacora-Node: node1\r\nContent-Length: 1000000";
-    connection.write_all(format!("{head}\r\n\r\nB").as_bytes()).unwrap();
+    let start = &include_bytes!("../data/formats/backup.bin")[..400];
+    connection.write_all(&[format!("{head}\r\n\r\n").as_bytes(), start].concat()).unwrap();
     let files = || fs::read_dir(dir.path()).unwrap().count();
     eventually("it writes", WAIT_TIMEOUT, || (files() == 2).then_some(()));
     backup.signal(process::Signal::TERM);
@@ -386,39 +387,6 @@ fn a_corrupt_backup_is_refused_and_restore_never_touches_a_non_empty_directory()
     cluster.nodes[0].kill();
 }
 
-/// Reads the response to `GET /v1/backup` up to `upto` bytes of its body, then cuts the connection.
-/// Returns its length and these bytes.
-fn partial_download(node: &Node, upto: usize) -> (usize, Vec<u8>) {
-    // The previous client holds its permit until the node notices the disconnect.
-    eventually("the node has a permit for one more backup", WAIT_TIMEOUT, || {
-        try_partial_download(node, upto)
-    })
-}
-
-/// `None` if the node already sends two backups.
-fn try_partial_download(node: &Node, upto: usize) -> Option<(usize, Vec<u8>)> {
-    let mut stream = TcpStream::connect(("127.0.0.1", node.port)).unwrap();
-    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
-    stream.write_all(&get("/v1/backup").encode()).unwrap();
-    let (mut all, mut chunk) = (Vec::new(), [0; 16 << 10]);
-    loop {
-        let end = all.windows(4).position(|window| window == b"\r\n\r\n").map(|at| at + 4);
-        if let Some(end) = end {
-            let head = String::from_utf8_lossy(&all[..end]).to_lowercase();
-            if head.starts_with("http/1.1 503") {
-                return None;
-            }
-            if all.len() >= end + upto {
-                let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
-                return Some((length.unwrap().parse().unwrap(), all[end..end + upto].to_vec()));
-            }
-        }
-        let got = stream.read(&mut chunk).unwrap();
-        assert!(got > 0, "it ended before {upto} bytes");
-        all.extend_from_slice(&chunk[..got]);
-    }
-}
-
 #[test]
 #[ignore = "slow"]
 fn a_backup_that_is_not_read_is_aborted_before_its_old_keys_exceed_the_budget() {
@@ -471,15 +439,13 @@ fn a_truncated_download_fails_verification_and_leaves_no_file() {
         node.send(&put(format!("/v1/kv/large{key}"), vec![b'v'; 512 << 10])).expect_status(200);
     }
     let file = cluster.path().join("cut");
-    let (length, _) = partial_download(node, 100);
-    assert!(length > 10 << 20, "{length}");
+    expect_exit(&run(&["backup", path(&file), "--url", &node.url()]), 0);
+    let whole = fs::read(&file).unwrap();
+    assert!(whole.len() > 10 << 20, "{}", whole.len());
     for part in 0..=10 {
-        let upto = (length - 1) * part / 10;
-        fs::write(&file, partial_download(node, upto).1).unwrap();
+        fs::write(&file, &whole[..(whole.len() - 1) * part / 10]).unwrap();
         expect_exit(&run(&["backup", "verify", path(&file)]), EXIT_CORRUPT);
     }
-    fs::write(&file, partial_download(node, length).1).unwrap();
-    expect_exit(&run(&["backup", "verify", path(&file)]), 0);
 
     // The command fails if the node dies during the backup, even while the output is not being
     // read.

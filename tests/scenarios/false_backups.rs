@@ -47,7 +47,7 @@ fn a_value_that_has_changed_in_memory_enters_no_backup_and_the_last_good_one_sta
     wait_for(node, "state_diverged");
     wait_for(node, "cannot write a backup");
     assert!(node.send(&get("/v1/cluster/doctor")).text().contains("backup_failed"));
-    node.shell("bitacora restore saved/* --data-dir restored", 0);
+    node.shell("bitacora restore saved --data-dir restored", 0);
     let last_good = node.metric(TIMESTAMP, "");
     for request in [get("/v1/backup"), post("/v3/maintenance/snapshot", "")] {
         node.send(&request).expect_status(503);

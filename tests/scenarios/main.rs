@@ -37,6 +37,7 @@ mod faults;
 mod fixtures;
 mod followers;
 mod freshness;
+mod generations;
 mod grpc;
 mod leadership_transfer;
 mod leases;

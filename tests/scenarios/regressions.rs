@@ -337,7 +337,7 @@ fn install_snapshot(node: &Node, link: &PeerLink, term: u64, covered: (u64, u64)
         disk: std::sync::Arc::new(bitacora_os::fake::MemDisk::new()),
         ..bitacora_os::Os::system()
     };
-    let storage = bitacora_consensus::archive::restore::create_storage(&os, "/".as_ref()).unwrap();
+    let storage = bitacora_backups::create_storage(&os, "/".as_ref(), 1 << 20).unwrap();
     let bytes =
         storage.checkpoint(state.current(), meta.into()).unwrap().read_stream(0, u64::MAX).unwrap();
     let total = bytes.len() as u64;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use bitacora::node;
 use bitacora_config::{Bootstrap, Config, JoinAs, NodeConfig, Peer};
 use bitacora_os::Os;
-use bitacora_os::disk::{Disk, DiskFile, FileMetadata, OpenMode, Space, SystemDisk};
+use bitacora_os::disk::{DirEntry, Disk, DiskFile, FileMetadata, OpenMode, Space, SystemDisk};
 use bitacora_telemetry::{Metrics, Telemetry, Traces};
 use tokio::sync::oneshot;
 
@@ -65,6 +65,14 @@ impl Disk for SlowDisk {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         SystemDisk.list(dir)
+    }
+
+    fn read_dir(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
+        SystemDisk.read_dir(dir)
+    }
+
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        SystemDisk.remove_dir(dir)
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {

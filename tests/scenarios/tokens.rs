@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bitacora_consensus::archive::restore::{RestoreTarget, restore};
+use bitacora_consensus::archive::{RestoreTarget, write_new_cluster};
 use bitacora_os::Os;
 use bitacora_state::command::{Annotation, Command, NewToken, Proposal, TokenChange, TokenExpiry};
 use bitacora_types::{Index, Position, Rights, Term, TokenId};
@@ -69,11 +69,11 @@ fn doctor_and_a_metric_warn_before_a_token_expires_and_the_printed_command_renew
     let (data_dir, log_dir) = (&node.data_dir, &node.data_dir.join("log"));
     let (name, url) = (node.name.parse().unwrap(), node.url().parse().unwrap());
     std::fs::create_dir_all(data_dir).unwrap();
-    let target = RestoreTarget { data_dir, log_dir, name, url, index: Index::new(9) };
-    let storage =
-        bitacora_consensus::archive::restore::create_storage(&Os::system(), target.data_dir)
-            .unwrap();
-    restore(&Os::system(), (&state, storage.import()), &target).unwrap();
+    let os = Os::system();
+    let storage = bitacora_backups::create_storage(&os, data_dir, 1 << 20).unwrap();
+    let target = RestoreTarget { log_dir, name, url };
+    let identity = write_new_cluster(&os, &storage, state.current(), &target).unwrap();
+    bitacora_consensus::identity::save(&*os.disk, data_dir, &identity).unwrap();
     node.start();
     cluster.wait_until_ready();
 

@@ -11,7 +11,11 @@ pub type Logbook = (Vec<HistoryItem>, Vec<KeyChange<KeyEntry>>);
 
 /// Reads the records from the cutoff on.
 pub fn read_logbook(view: &StateView) -> Result<Logbook, ReadError> {
-    let indexes = view.cutoff().index..view.next_index();
+    read_records(view, view.cutoff().index)
+}
+
+pub fn read_records(view: &StateView, start: Index) -> Result<Logbook, ReadError> {
+    let indexes = start..view.next_index();
     let mut scan = RecordScan {
         indexes,
         is_reverse: false,
@@ -34,7 +38,7 @@ impl Simulation {
     /// Runs all the time, because a later cutoff would hide a loss.
     pub fn check_cutoffs(&mut self) {
         if self.plan.restore_from.is_some() {
-            // A backup has no records.
+            // The backup may lack records that were damaged.
             return;
         }
         let nodes: Vec<_> =

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bitacora::node::environment::{Environment, Listener};
 use bitacora::node::{self, NodeError};
+use bitacora::store::Store;
 use bitacora_config::MEMORY_MIN_BYTES;
 use bitacora_consensus::{Consensus, identity};
 use bitacora_os::Os;
@@ -26,6 +27,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::backup_store::{BackupStore, MountedDisk};
 use crate::net::{Net, SimTransport};
 use crate::plan::Plan;
 use crate::secret_rotation;
@@ -74,6 +76,7 @@ impl Clock for SimClock {
 #[derive(Default)]
 pub struct NodeInternals {
     pub consensus: Option<Consensus>,
+    pub store: Option<Store>,
     /// Whether `consensus` is new since the last check: the node may restart within its process.
     pub has_restarted: bool,
     pub log: Option<bitacora_wal::Handle>,
@@ -175,15 +178,23 @@ impl Host {
 
     /// Starts a node with the current disk. With `joins`, an initial member joins instead of
     /// bootstrapping a cluster.
-    pub fn start(&mut self, joins: bool) {
+    pub fn start(&mut self, joins: bool, backups: &BackupStore) {
         self.incarnation += 1;
         self.write_secret();
         let seed = derive_seed(self.plan.seed, (self.index as u64) << 32 | self.incarnation);
         let scope = SimulatedProcess::new(seed);
         scope.set_blocking_duration("snapshot-decode", self.plan.snapshot_decode_time);
+        // Long enough for the next leader to begin meanwhile.
+        let uploads = [("backup-full", 12_000), ("backup-claim", 1_500), ("backup-segment", 500)];
+        for (name, max_ms) in uploads {
+            scope.set_blocking_duration(
+                name,
+                Duration::from_millis(derive_seed(seed, max_ms) % max_ms),
+            );
+        }
         let os = Os {
             clock: self.clock(),
-            disk: Arc::new(self.disk.clone()),
+            disk: Arc::new(MountedDisk { local: self.disk.clone(), store: backups.clone() }),
             random: Random::from_seed(derive_seed(seed, 1)),
         };
         let internals = Arc::new(Mutex::new(NodeInternals::default()));
@@ -230,6 +241,8 @@ impl Host {
         // Breaks a cycle, which would keep the whole node: consensus holds its environment.
         let consensus = process.internals.lock().unwrap().consensus.take();
         drop(consensus);
+        let store = process.internals.lock().unwrap().store.take();
+        drop(store);
         // Let the runtime drop the aborted tasks. It polls a limited number of tasks per turn.
         let is_clean = |turn| turn >= 4 && process.scope.live_tasks() == 0;
         for _ in (0..TURNS_MAX).take_while(|turn| !is_clean(*turn)) {
@@ -289,6 +302,10 @@ impl Environment for SimEnvironment {
             wal_driver::spawn(opened, &process, disk, move || disk_latency.sample());
         self.internals.lock().unwrap().log = Some(handle.clone());
         Ok((handle, Box::new(ClosingLog { task, net: self.net.clone(), me: self.me })))
+    }
+
+    fn observe_store(&self, store: &Store) {
+        self.internals.lock().unwrap().store = Some(store.clone());
     }
 
     fn observe_consensus(&self, consensus: &Consensus) {

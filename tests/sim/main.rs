@@ -20,6 +20,8 @@
 #[cfg(not(tokio_unstable))]
 compile_error!("the simulator needs tokio's seeded scheduler: run it with `just sim`");
 
+mod backup_store;
+mod backups;
 mod bank;
 mod client;
 mod clocks;
@@ -70,7 +72,10 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 61] = [
+const REQUIRED_COUNTERS: [&str; 64] = [
+    "backups_restored",
+    "backups_restored_to_an_index",
+    "backup_files_late",
     "ages",
     "logbooks_compared",
     "retentions_by_size",

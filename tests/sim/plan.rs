@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::net::NetworkConditions;
-use crate::secret_rotation;
+use crate::{backup_store, secret_rotation};
 
 /// Number of nodes that may join later.
 pub const SPARE_NODES: usize = 2;
@@ -40,6 +40,8 @@ pub struct Plan {
     /// Whether nodes write a journal, and the first node is the preferred leader.
     pub is_legacy_mode: bool,
     pub has_credentials_file: bool,
+    /// Whether the leader writes backups to a store that fails.
+    pub has_backups: bool,
     /// A real file, outside the simulated disks.
     pub restore_from: Option<Location>,
     pub clients: usize,
@@ -248,6 +250,7 @@ impl Plan {
             has_secret: seed % 3 == 1,
             is_legacy_mode: seed % 5 == 2,
             has_credentials_file: false,
+            has_backups: seed % 2 == 1,
             restore_from: None,
         }
     }
@@ -259,6 +262,7 @@ impl Plan {
         (plan.network.duplicates_per_mille, plan.state_max_bytes) = (0, 0);
         (plan.has_secret, plan.is_legacy_mode) = (false, false);
         plan.snapshot_decode_time = Duration::ZERO;
+        plan.has_backups = false;
         plan
     }
 
@@ -323,6 +327,9 @@ impl Plan {
         config.security.secret_file = self.has_secret.then(|| secret_rotation::FILE.into());
         config.security.credentials_file =
             self.has_credentials_file.then(|| crate::credentials::FILE.into());
+        config.backups.dir = self.has_backups.then(|| Location::Local(backup_store::FOLDER.into()));
+        config.backups.interval = ms(1_000);
+        config.backups.kept = 1 + self.seed / 2 % 3;
         config.backups.restore_from.clone_from(&self.restore_from);
         config.journal = self.is_legacy_mode.then(|| crate::legacy_mode::JOURNAL_PATH.into());
         config.is_preferred_leader = self.is_legacy_mode && at == 0;

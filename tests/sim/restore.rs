@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Request;
+use bitacora_backups::{Backup, BackupHeader, Content};
 use bitacora_config::Location;
-use bitacora_consensus::archive::backup::{Backup, BackupHeader};
+use bitacora_consensus::archive::StateCopy;
 use bytes::Bytes;
 use rand::RngExt;
 use tokio::time::Instant;
@@ -37,7 +38,9 @@ pub struct TakenBackup {
 impl Simulation {
     pub fn take_backup(&self) -> Option<TakenBackup> {
         let leader = self.leader()?;
-        let backup = Backup::create(&self.consensus(leader)?.raft).unwrap()?;
+        let copy = StateCopy::of_running(&self.consensus(leader)?.raft)?;
+        let now_unix_ms = self.hosts[leader].clock().wall_unix_ms();
+        let backup = Backup::new(copy, Content::KeysAndHistory, now_unix_ms).unwrap();
         // The leader may have a damaged table.
         let bytes = backup.chunks().collect::<Result<Vec<_>, _>>().ok()?.concat();
         let (header, permanent_keys) = (backup.header.clone(), self.permanent_keys(leader));

@@ -23,6 +23,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::backups::BackupChecker;
 use crate::bank::{self, Balances, BankClient};
 use crate::client::ClientContext;
 use crate::counter::{self, CounterClient};
@@ -82,6 +83,7 @@ pub struct Simulation {
     pub plan: Arc<Plan>,
     pub net: Net,
     pub checks: InvariantChecker,
+    pub backups: BackupChecker,
     pub hosts: Vec<Host>,
     pub random: StdRng,
     pub scheduled: Vec<(Instant, ScheduledEvent)>,
@@ -170,6 +172,7 @@ pub async fn run(plan: Plan) -> Report {
         }
         run.check_lease_handover(&clients).await;
         run.check_replicate(&clients).await;
+        run.check_backups_catch_up().await;
         // Last: if the gate fails, the cluster serves no more.
         run.check_upgrade_gate().await;
     }
@@ -227,6 +230,7 @@ impl Simulation {
         Self {
             hosts: (0..plan.nodes()).map(|at| Host::new(at, &plan, &net, &metrics)).collect(),
             random: StdRng::seed_from_u64(derive_seed(plan.seed, 0xfa17)),
+            backups: BackupChecker::new(derive_seed(plan.seed, 0xbac0)),
             plan,
             net,
             checks,
@@ -266,7 +270,7 @@ impl Simulation {
             && self.plan.restore_from.is_none()
             && !initial_members.iter().any(Host::has_identity);
         self.check_durable_tables(at);
-        self.hosts[at].start(joins);
+        self.hosts[at].start(joins, &self.backups.store);
         if let Some(process) = &self.hosts[at].process {
             self.checks.on_process_start(at, process.internals.clone());
         }
@@ -336,6 +340,7 @@ impl Simulation {
         }
         self.check_no_false_loss_reports();
         self.check_cutoffs();
+        self.check_backups();
         self.handle_exits().await;
         let now = Instant::now();
         let crashed: Vec<_> = self.hosts.iter().map(|host| host.disk.has_crashed()).collect();
@@ -658,6 +663,7 @@ impl Simulation {
             }
         }
         self.heal_disks();
+        self.backups.heal();
         for process in self.hosts.iter().filter_map(|host| host.process.as_ref()) {
             process.scope.resume();
         }

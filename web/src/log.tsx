@@ -18,7 +18,7 @@ const FIELDS_SHOWN = 3;
 const CHARS_SHOWN = 60;
 const RIGHTS_CHARS_SHOWN = 2000;
 const KINDS =
-    'write undo expiry lease compaction discard retention cancel upgrade token leader membership';
+    'write undo expiry lease compaction discard retention cancel upgrade token leader membership restore';
 const OUTCOMES = 'applied rejected duplicate';
 /** With a filter, a page may be empty. The UI reads this many before it shows what it has. */
 const PAGES_MAX = 20;
@@ -210,6 +210,10 @@ function describeAction(record: LogRecord) {
         retention: t(
             `${limit} removes all records up to ${until}`,
             `${limit} elimina los registros hasta el ${until}`,
+        ),
+        restore: t(
+            `restore of a backup that ends at ${until}`,
+            `restaura una copia que termina en el ${until}`,
         ),
         discard: t(
             `discard all records up to ${until}`,

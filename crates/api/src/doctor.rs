@@ -151,6 +151,14 @@ pub struct Report {
     pub memory_max_bytes: u64,
     /// Why its last scheduled backup, or its check of `backup_dir`, has failed.
     pub backup_error: Option<String>,
+    /// What is wrong with its `backup_dir`, although the uploads work.
+    pub backup_warning: Option<String>,
+    /// While it leads: the index that a restore from `backup_dir` would at least reach.
+    pub backup_index: Option<u64>,
+    /// While it leads: the age of the oldest entry that such a restore would lack.
+    pub backup_lag_ms: Option<u64>,
+    /// Its `backup_interval`; null without `backup_dir`.
+    pub backup_interval_ms: Option<u64>,
     /// How far back its history reaches; null if it has no changes.
     pub history_age_ms: Option<u64>,
     /// What a discard of all its records would free on disk.

@@ -8,7 +8,7 @@ use crate::keys::{Item, KeyChange};
 use crate::tokens::Token;
 
 /// The values of [`Record::kind`].
-pub const RECORD_KINDS: [&str; 13] = [
+pub const RECORD_KINDS: [&str; 14] = [
     "write",
     "undo",
     "expiry",
@@ -22,6 +22,7 @@ pub const RECORD_KINDS: [&str; 13] = [
     "token",
     "leader",
     "membership",
+    "restore",
 ];
 /// The values of [`Record::outcome`].
 pub const RECORD_OUTCOMES: [&str; 3] = ["applied", "rejected", "duplicate"];
@@ -49,7 +50,8 @@ pub struct Record {
     pub duplicate_of: Option<u64>,
     /// The index that an `undo` reverts.
     pub undoes: Option<u64>,
-    /// The index of the last record that a `discard` or a `retention` removes.
+    /// The index of the last record that a `discard` or a `retention` removes, or that a `restore`
+    /// has brought back.
     pub until: Option<u64>,
     /// Why a `retention` removes them: `history_max_bytes` or `history_max_age`.
     pub limit: Option<String>,

@@ -29,6 +29,9 @@ pub enum CliError {
     /// A backup is corrupt.
     #[error("{file}: {reason}: it cannot be restored; use another copy, or make a new backup")]
     CorruptBackup { file: String, reason: String },
+    /// A segment of a backup is missing or damaged.
+    #[error("{0}")]
+    IncompleteBackup(String),
     /// The operating system returned an error.
     #[error("{context}: {source}")]
     Io { context: String, source: io::Error },
@@ -81,7 +84,7 @@ impl CliError {
                 Error::LockLost(_) => "not_run",
             },
             Self::Usage(_) => "usage",
-            Self::CorruptBackup { .. } => "corrupt",
+            Self::CorruptBackup { .. } | Self::IncompleteBackup(_) => "corrupt",
             Self::Io { .. } => "machine",
             Self::NotRun(_) => "not_run",
             Self::Conflict(_) => "precondition_failed",
@@ -110,7 +113,7 @@ impl CliError {
             Self::Request(error) if is_denied(error) => Exit::Denied,
             Self::Usage(_) | Self::Request(Error::NotSent(_)) => Exit::Usage,
             Self::Conflict(_) => Exit::ConditionFailed,
-            Self::CorruptBackup { .. } => Exit::Corrupt,
+            Self::CorruptBackup { .. } | Self::IncompleteBackup(_) => Exit::Corrupt,
             Self::NotRun(_) | Self::Request(Error::LockLost(_)) => Exit::NotRun,
             Self::Io { source, .. } if disk::is_disk_failure(source) => Exit::Disk,
             Self::Request(_) | Self::Io { .. } | Self::Other(_) => match self.outcome() {

@@ -9,6 +9,11 @@ use super::output;
 
 const LINE_INTERVAL: Duration = Duration::from_secs(2);
 
+/// A size for people, like `1.50 MiB`.
+pub fn format_bytes(bytes: u64) -> String {
+    HumanBytes(bytes).to_string()
+}
+
 /// One step of a command. Its bar disappears when it is dropped.
 pub struct Progress {
     bar: ProgressBar,
@@ -20,7 +25,7 @@ impl Progress {
     /// For a step like `saving`, with `total` bytes if that is known.
     pub fn bytes(step: &'static str, total: Option<u64>) -> Self {
         let amount = if total.is_some() { "{bytes}/{total_bytes}" } else { "{bytes}" };
-        Self::new(step, total, amount, |bytes| HumanBytes(bytes).to_string())
+        Self::new(step, total, amount, format_bytes)
     }
 
     /// For a step like `importing`, with `total` keys if that is known.
@@ -28,6 +33,13 @@ impl Progress {
         let amount =
             if total.is_some() { "{human_pos}/{human_len} keys" } else { "{human_pos} keys" };
         Self::new(step, total, amount, |keys| format!("{} keys", HumanCount(keys)))
+    }
+
+    /// For a step like `replaying`.
+    pub fn entries(step: &'static str) -> Self {
+        Self::new(step, None, "{human_pos} entries", |count| {
+            format!("{} entries", HumanCount(count))
+        })
     }
 
     fn new(
@@ -47,7 +59,7 @@ impl Progress {
         Self { bar, format, last_line: Duration::ZERO }
     }
 
-    /// Adds bytes or keys that are done.
+    /// Adds bytes, keys or entries that are done.
     pub fn advance(&mut self, amount: usize) {
         let Self { bar, format, last_line } = self;
         bar.inc(amount as u64);

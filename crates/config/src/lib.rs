@@ -22,7 +22,7 @@ use std::time::Duration;
 use bitacora_types::{NodeName, NodeUrl, format_duration};
 use serde::{Deserialize, Serialize};
 
-pub use self::location::{Location, Provider};
+pub use self::location::{Location, Provider, RestorePoint};
 
 /// All options of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,7 +86,7 @@ impl Config {
         self.limits.requests_max_bytes = total_bytes / 5;
         self.limits.backlog_max_bytes = limits.backlog_max_bytes.min(total_bytes / 16);
         self.log.index_and_cache_bytes = total_bytes / 32 * 9;
-        self.log.table_bytes = log.table_bytes.min(total_bytes / 64);
+        self.log.table_bytes = LogConfig::table_bytes_within(total_bytes);
         self.log.cache_bytes = log.cache_bytes.min(total_bytes / 32);
     }
 
@@ -239,6 +239,8 @@ pub struct BackupConfig {
     pub kept: u64,
     /// `restore_from`. `None`: a new cluster is empty.
     pub restore_from: Option<Location>,
+    /// `restore_to`. `None`: the restore takes all entries.
+    pub restore_to: Option<RestorePoint>,
 }
 
 /// Diagnostic output.
@@ -321,6 +323,13 @@ impl Default for TimingConfig {
     }
 }
 
+impl LogConfig {
+    /// The size of a table for a process with this memory limit.
+    pub fn table_bytes_within(memory_bytes: u64) -> u64 {
+        Self::default().table_bytes.min(memory_bytes / 64)
+    }
+}
+
 impl Default for LogConfig {
     fn default() -> Self {
         Self {
@@ -355,7 +364,13 @@ impl Default for LimitsConfig {
 
 impl Default for BackupConfig {
     fn default() -> Self {
-        Self { dir: None, interval: Duration::from_hours(1), kept: 24, restore_from: None }
+        Self {
+            dir: None,
+            interval: Duration::from_secs(10),
+            kept: 24,
+            restore_from: None,
+            restore_to: None,
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Where backups are: a local path, or a URL of object storage.
+//! Where backups are, a local path or a URL of object storage, and up to where they are restored.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -89,6 +89,37 @@ impl fmt::Display for Location {
                 write!(f, "{}://{bucket}/{path}", provider.scheme())
             }
         }
+    }
+}
+
+/// `INDEX:END`. A restore stops at `index`, but only while the backups end at the index `end`. So an
+/// option that stays set cannot shorten a later restore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RestorePoint {
+    pub index: u64,
+    pub end: u64,
+}
+
+impl FromStr for RestorePoint {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parse = |(index, end): (&str, &str)| {
+            Some(Self { index: index.parse().ok()?, end: end.parse().ok()? })
+        };
+        text.split_once(':').and_then(parse).filter(|point| point.index <= point.end).ok_or_else(
+            || {
+                "expected INDEX:END, where END is the index at which the newest generation ends. \
+             `bitacora backup list` shows it"
+                    .to_owned()
+            },
+        )
+    }
+}
+
+impl fmt::Display for RestorePoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.index, self.end)
     }
 }
 

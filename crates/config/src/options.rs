@@ -277,16 +277,25 @@ pub const OPTIONS: &[OptionSpec] = &[
         "Folder for scheduled backups, written by the leader: s3://BUCKET/PATH, gs://BUCKET/PATH, \
          az://CONTAINER/PATH, or a directory on another disk than data_dir. Set it on all nodes. \
          Empty: no backups."),
-    row("backup_interval", "\"1h\"", "DURATION",
+    row("backup_interval", "\"10s\"", "DURATION",
         Time(1000, 8760 * HOUR_MS, |draft, time| draft.backups.interval = time),
-        "Interval between backups. A backup is skipped if nothing has changed."),
-    row("backups_kept", "24", "backups", Number(1, 1_000_000, |draft, n| draft.backups.kept = n),
-        "Number of backups to retain in backup_dir. Older ones of this cluster are deleted."),
+        "Interval at which the leader uploads the new entries, if there are any. A restore may \
+         lack the writes of this time."),
+    row("backups_kept", "24", "generations", Number(1, 1_000_000, |draft, n| draft.backups.kept = n),
+        "Number of generations to retain in backup_dir. Each is a full backup with the entries \
+         after it, and usually covers a day."),
     row("restore_from", "\"\"", "PATH|URL",
         Text(|draft, text| { draft.backups.restore_from = optional_location(text)?; Ok(()) }),
-        "A new cluster starts from this backup or etcd snapshot, or from the newest good backup in \
+        "A new cluster starts from this backup or etcd snapshot, or from the newest generation in \
          this folder. Used only if all initial members are present and empty. If it is backup_dir \
          and has no files, the cluster starts empty. After any error, the nodes wait."),
+    row("restore_to", "\"\"", "INDEX:END",
+        Text(|draft, text| {
+            draft.backups.restore_to = (!text.is_empty()).then(|| text.parse()).transpose()?;
+            Ok(())
+        }),
+        "The restore of a folder stops after the entry INDEX. END is the last index in the folder, \
+         which `bitacora backup list` shows, so that this option cannot apply to a later restore."),
     row("log_level", "\"info\"", "LEVEL", Text(set_log_level),
         "Minimum log level: error, warn, info, debug or trace. \
          A module can have its own level: info,bitacora_consensus=debug."),

@@ -23,7 +23,6 @@ use bitacora_state::{State, snapshot};
 use bitacora_types::{ClusterId, Index, Key, Position, RaftId, Rights, Term, TokenId, Value};
 use bytes::{Buf, Bytes};
 
-use super::archive::backup;
 use super::raft::fuzzing::{self as raft, check_round_trip, take_length_prefixed};
 use super::raft::{SnapshotMeta, StoredMembership, encode_snapshot_meta, log_id};
 use super::{control, identity};
@@ -161,8 +160,6 @@ pub fn fuzz_data_files(bytes: &[u8]) {
     match byte(&mut input) % 6 {
         0 => check_snapshot(input),
         1 => check_snapshot(&with_checksum(input)),
-        2 => check_backup(input),
-        3 => check_backup(&with_checksum_line(input)),
         4 => check_identity(input),
         _ => check_generated_snapshot(input),
     }
@@ -173,7 +170,7 @@ fn with_checksum(bytes: &[u8]) -> Vec<u8> {
     [bytes, &crc32c::crc32c(bytes).to_le_bytes()].concat()
 }
 
-/// Makes the second line the checksum of the first, as in a backup and in an identity.
+/// Makes the second line the checksum of the first, as in an identity.
 fn with_checksum_line(bytes: &[u8]) -> Vec<u8> {
     let at = bytes.iter().position(|byte| *byte == b'\n').unwrap_or(bytes.len());
     let (line, rest) = bytes.split_at(at);
@@ -185,16 +182,6 @@ fn check_snapshot(bytes: &[u8]) {
     if let Ok((state, extra)) = snapshot::decode(bytes, snapshot::in_turn) {
         assert_eq!(encoded(&state, &extra), bytes, "a snapshot");
     }
-}
-
-fn check_backup(bytes: &[u8]) {
-    let Ok(contents) = backup::read_and_verify(bytes) else { return };
-    let length = backup::verify(bytes).ok().map(|summary| summary.bytes);
-    assert_eq!(length, Some(bytes.len() as u64), "a backup has no bytes after its end");
-    let view = contents.state.current();
-    assert_eq!(view.len() as u64, contents.header.keys);
-    assert_eq!(view.applied().map(|at| at.index.get()), Some(contents.header.index));
-    assert_bit_flip_refused(bytes, |flipped| backup::read_and_verify(flipped).is_err());
 }
 
 fn check_identity(bytes: &[u8]) {

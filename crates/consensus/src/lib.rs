@@ -8,10 +8,10 @@
 //! | `retention` | when a leader proposes to remove old history |
 //! | `leadership` | when a leader transfers leadership, and when a follower campaigns |
 //! | `members` | bootstrap; how nodes join, move, vote and leave |
-//! | `archive` | backups, and a new cluster from a backup |
 //!
 //! | file | content |
 //! |---|---|
+//! | `archive` | what backups and restores need |
 //! | `identity` | the cluster and the id of a node, and the file that keeps them |
 //! | `status` | the role of a node, its log, the members |
 //! | `spans` | the spans of replication in traces |

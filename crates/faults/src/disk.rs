@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use bitacora_os::disk::{Disk, DiskFile, FileMetadata, OpenMode, Space};
+use bitacora_os::disk::{DirEntry, Disk, DiskFile, FileMetadata, OpenMode, Space};
 use bitacora_os::process::sleep_blocking;
 
 use super::{Faults, PanicSite};
@@ -33,6 +33,14 @@ impl Disk for SlowSyncDisk {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         self.inner.list(dir)
+    }
+
+    fn read_dir(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
+        self.inner.read_dir(dir)
+    }
+
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        self.inner.remove_dir(dir)
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {

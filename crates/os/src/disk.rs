@@ -48,6 +48,25 @@ pub struct FileMetadata {
     pub is_file: bool,
 }
 
+/// An entry of a directory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DirEntry {
+    pub name: String,
+    pub kind: EntryKind,
+}
+
+/// What a [`DirEntry`] is. A symbolic link is what its target is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EntryKind {
+    /// The fields are those of [`FileMetadata`].
+    File {
+        length: u64,
+        modified_unix_ms: u64,
+    },
+    Directory,
+    BrokenLink,
+}
+
 /// The files of one node.
 pub trait Disk: Send + Sync + 'static {
     /// Creates a directory and its parents. Succeeds if it exists. Durable after [`Disk::sync_dir`]
@@ -55,6 +74,10 @@ pub trait Disk: Send + Sync + 'static {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// The names of the regular files in a directory, sorted.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
+    /// The entries of a directory, in any order, without devices and pipes.
+    fn read_dir(&self, dir: &Path) -> io::Result<Vec<DirEntry>>;
+    /// Removes an empty directory. Durable after [`Disk::sync_dir`] of its parent.
+    fn remove_dir(&self, dir: &Path) -> io::Result<()>;
     /// Opens a file.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
     /// Renames a file and replaces an existing one. Durable after [`Disk::sync_dir`].
@@ -154,8 +177,7 @@ pub fn check_free_space(disk: &dyn Disk, dir: &Path, needed_bytes: u64) -> io::R
     if space.free >= needed_bytes { Ok(()) } else { Err(no_space_error(needed_bytes, space.free)) }
 }
 
-/// From now on, only this user can read the files that this process creates. For libraries that
-/// take no file mode.
+/// From now on, only this user can read the files and directories that this process creates.
 pub fn make_new_files_private() {
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
 }
@@ -352,6 +374,31 @@ impl Disk for SystemDisk {
         Ok(names)
     }
 
+    fn read_dir(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
+        let mut entries = Vec::new();
+        for entry in std::fs::read_dir(dir)? {
+            let entry = entry?;
+            let kind = match std::fs::metadata(entry.path()) {
+                Ok(stat) if stat.is_dir() => EntryKind::Directory,
+                Ok(stat) if stat.is_file() => EntryKind::File {
+                    length: stat.len(),
+                    modified_unix_ms: modified_unix_ms(&stat),
+                },
+                Ok(_) => continue,
+                Err(_) if entry.path().is_symlink() => EntryKind::BrokenLink,
+                // Another process has removed it meanwhile.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                Err(error) => return Err(error),
+            };
+            entries.push(DirEntry { name: entry.file_name().to_string_lossy().into_owned(), kind });
+        }
+        Ok(entries)
+    }
+
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        std::fs::remove_dir(dir)
+    }
+
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let mut options = OpenOptions::new();
         options
@@ -383,11 +430,9 @@ impl Disk for SystemDisk {
 
     fn metadata(&self, path: &Path) -> io::Result<FileMetadata> {
         let stat = std::fs::symlink_metadata(path)?;
-        let written = stat.modified().ok();
-        let since = written.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
         Ok(FileMetadata {
             length: stat.len(),
-            modified_unix_ms: since.map_or(0, whole_ms),
+            modified_unix_ms: modified_unix_ms(&stat),
             is_file: stat.is_file(),
         })
     }
@@ -401,6 +446,11 @@ impl Disk for SystemDisk {
             Err(std::fs::TryLockError::Error(error)) => Err(error),
         }
     }
+}
+
+fn modified_unix_ms(stat: &std::fs::Metadata) -> u64 {
+    let written = stat.modified().ok();
+    written.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok()).map_or(0, whole_ms)
 }
 
 struct SystemFile(File);

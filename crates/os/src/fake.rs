@@ -29,7 +29,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::clock::Clock;
-use super::disk::{Disk, DiskFile, EIO, FileMetadata, OpenMode, Space};
+use super::disk::{DirEntry, Disk, DiskFile, EIO, EntryKind, FileMetadata, OpenMode, Space};
 use super::{LockGuard, lock};
 
 mod file;
@@ -382,6 +382,32 @@ impl Disk for MemDisk {
         let name =
             |(path, _): (&PathBuf, _)| Some(path.file_name()?.to_string_lossy().into_owned());
         Ok(state.names.iter().filter(is_here).filter_map(name).collect())
+    }
+
+    fn read_dir(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
+        let state = self.state();
+        if state.has_crashed() {
+            return Err(eio());
+        }
+        let describe = |(path, inode): (&PathBuf, &u64)| {
+            let kind = match state.inodes.get(inode) {
+                Some(file) => {
+                    EntryKind::File { length: file.bytes.len() as u64, modified_unix_ms: 0 }
+                }
+                None => EntryKind::Directory,
+            };
+            Some(DirEntry { name: path.file_name()?.to_string_lossy().into_owned(), kind })
+        };
+        let below =
+            state.names.range(dir.to_owned()..).take_while(|(path, _)| path.starts_with(dir));
+        Ok(below.filter(|(path, _)| path.parent() == Some(dir)).filter_map(describe).collect())
+    }
+
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        if !self.read_dir(dir)?.is_empty() {
+            return Err(io::ErrorKind::DirectoryNotEmpty.into());
+        }
+        self.remove(dir)
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {

@@ -138,6 +138,15 @@ impl ChangeHistory {
         }
     }
 
+    /// Frees the other items and the index by key. Afterwards only [`Self::since`] is of use.
+    pub(super) fn keep_only_unflushed_items(&mut self) {
+        let flushed =
+            usize::try_from(self.flushed.saturating_sub(self.first)).unwrap_or(usize::MAX);
+        self.list = self.list.skip(flushed);
+        self.first = self.flushed;
+        self.by_key.clear();
+    }
+
     pub(super) fn evicted_bytes(&self) -> u64 {
         self.evicted_bytes
     }

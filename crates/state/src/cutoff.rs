@@ -17,6 +17,11 @@ impl StateView {
         self.newest_retention().map_or(self.discarded, |retention| retention.cutoff)
     }
 
+    /// An administrator has discarded the records before this index.
+    pub const fn discarded_before(&self) -> Index {
+        self.discarded.index
+    }
+
     /// Whether its size, and not its age or a discard, has last shortened the history.
     pub fn is_history_full(&self) -> bool {
         self.newest_retention().is_some_and(|retention| retention.limit == HistoryLimit::Size)

@@ -55,7 +55,7 @@ pub struct PinMark {
 impl StateView {
     /// The index of the oldest record, or else of the next one.
     pub fn records_start(&self) -> Index {
-        self.unpruned_start().max(self.cutoff().index)
+        self.skip_lost(self.unpruned_start().max(self.cutoff().index))
     }
 
     /// The same, including the records before the cutoff that this node has not pruned yet.
@@ -71,7 +71,7 @@ impl StateView {
         let end = stored.or_else(|| self.changes_end_before(start)).unwrap_or(start);
         let discarded = self.discarded.index.min(self.changes.changes_end);
         let retained = self.retention.map(|retention| retention.changes_end).unwrap_or_default();
-        end.min(start).max(discarded).max(retained)
+        self.skip_lost(end.min(start).max(discarded).max(retained))
     }
 
     /// The index after the last change before the entry `index`, if that entry is in memory.
@@ -352,7 +352,7 @@ impl StateView {
         self.values.disk().map(StoredHistory)
     }
 
-    /// Refuses an index before [`Self::history_start`].
+    /// Refuses an index before [`Self::history_start`], or after an entry that a restore lacks.
     pub fn check_retained(&self, from: Index) -> Result<(), ReadError> {
         self.check_records_retained(from)
             .or_else(|_| self.check_not_before(from, self.history_start()))
@@ -364,7 +364,7 @@ impl StateView {
 
     fn check_not_before(&self, from: Index, complete_from: Index) -> Result<(), ReadError> {
         if from >= complete_from {
-            return Ok(());
+            return self.check_not_lost(from);
         }
         Err(ReadError::Compacted { complete_from, oldest_unix_ms: self.history_start_unix_ms() })
     }

@@ -5,7 +5,8 @@
 //! S7, listed in `lib.rs`.
 
 use std::fmt;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
+use std::sync::Arc;
 
 use bitacora_types::{Content, Index, IndexEntry, Key, KeyMetadata, LeaseId, Position, Value};
 use bytes::BufMut;
@@ -119,6 +120,8 @@ pub struct StateView {
     pub(super) discarded: Cutoff,
     /// The last one that has raised the cutoff.
     pub(super) retention: Option<Retention>,
+    /// The indexes that each restore has skipped, in order. A range ends at the entry of its restore.
+    pub(super) lost: Arc<[Range<Index>]>,
     pub(super) changes: ChangeHistory,
     pub(super) writes: DedupTable,
     pub(super) leases: Leases,
@@ -250,7 +253,11 @@ impl StateView {
         out.put_u64_le(self.changes.end());
         out.put_u64_le(self.values.next_id());
         let retention = self.retention.map_or(0, |retention| xxh3_128(&retention.to_bytes()));
-        StateHash(self.total_digest().wrapping_add(xxh3_128(&header)).wrapping_add(retention))
+        let lost = self.lost.iter().map(|lost| {
+            xxh3_128([lost.start.get(), lost.end.get()].map(u64::to_le_bytes).as_flattened())
+        });
+        let parts = [self.total_digest(), xxh3_128(&header), retention];
+        StateHash(parts.into_iter().chain(lost).fold(0, u128::wrapping_add))
     }
 
     pub(super) fn total_digest(&self) -> u128 {

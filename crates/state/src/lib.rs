@@ -27,6 +27,7 @@ mod history;
 mod integrity;
 mod kv;
 mod leases;
+mod lost;
 mod owner;
 mod preload;
 mod record;
@@ -55,7 +56,7 @@ pub use self::record::{
 pub use self::record_scan::{
     Detail, ItemVerdict, RecordExtras, RecordPage, RecordPiece, RecordScan,
 };
-pub use self::tables::{Frontier, HistorySpan, KeyIndex, ReadError, Records, Tables};
+pub use self::tables::{Frontier, HistorySpan, HistoryStart, KeyIndex, ReadError, Records, Tables};
 pub use self::times::CLOCK_SKEW_MAX_MS;
 pub use self::tokens::{DeclarationStatus, TOKENS_MAX, Token};
 pub use self::txn::TxnAbort;
@@ -71,7 +72,7 @@ use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, Value};
 use self::changes::ChangeHistory;
 use self::changes::ChangeSource;
 use crate::command::txn::{Txn, TxnKind, TxnOp};
-use crate::command::{Command, Expiry, Outcome, Precondition, Proposal, command_hash};
+use crate::command::{Command, Expiry, Format, Outcome, Precondition, Proposal, command_hash};
 
 /// Evicting this many changes takes a few milliseconds.
 const EVICTION_STEP_MAX: usize = 8192;
@@ -97,9 +98,13 @@ impl State {
         ttls_ms: &BTreeMap<LeaseId, u64>,
     ) -> Self {
         let mut state = Self::new();
-
-        snapshot::insert_ascending(&mut state.current, entries.into_iter());
-        state.start_new_cluster(Position { term: Term::new(1), index: revision });
+        let view = &mut state.current;
+        view.values.first_id = entries.iter().filter_map(|(_, it)| it.reference()).count() as u64;
+        snapshot::insert_ascending(view, entries.into_iter());
+        view.advance_applied(Position { term: Term::new(1), index: revision });
+        view.compacted_index = revision;
+        let index = revision.next();
+        view.changes = ChangeHistory::new(Frontier { index, ..Frontier::default() }, index);
         // The index of a grant is unknown. A lock ignores keys that are older than their lease.
         let source =
             ChangeSource { index: Index::default(), wall_unix_ms: 0, owner: Owner::default() };
@@ -166,16 +171,20 @@ impl State {
         outcome
     }
 
-    /// Makes this the first state of a new cluster, which continues after `at`. All earlier
-    /// revisions are compacted. Its large values must come from a [`ValueSink`].
-    pub fn start_new_cluster(&mut self, at: Position) {
+    /// Makes this the first state of a new cluster, and adds the record of its restore at the entry
+    /// `at`. That is its revision, and etcd's API hides the earlier ones.
+    pub fn start_new_cluster(&mut self, at: Position, wall_unix_ms: u64) {
         let state = &mut self.current;
+        let lost = state.next_index()..at.index;
+        debug_assert!(lost.start <= lost.end, "S1: the entry at {at:?} was already applied");
+        let action = Action::Restore { last: lost.start.previous().unwrap_or_default() };
+        state.lost = state.lost.iter().cloned().chain([lost]).collect();
         state.advance_applied(at);
+        state.upgrade_format(Format::NEWEST);
         state.compacted_index = at.index;
-        state.retention = None;
-        let index = at.index.next();
-        state.changes = ChangeHistory::new(Frontier { index, ..Frontier::default() }, index);
-        state.values.first_id = state.iter().filter_map(|(_, it)| it.reference()).count() as u64;
+        let header = RecordHeader::of_cluster(at, wall_unix_ms, action);
+        state.changes.finish_entry(None, |_| (header, BTreeSet::new()));
+        state.changes.changes_end = at.index.next();
     }
 
     /// Removes all tokens, before this becomes the state of a new cluster. Revoked ones stay

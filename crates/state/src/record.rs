@@ -100,6 +100,8 @@ pub enum Action {
     },
     /// The first entry of this leader.
     Leader(Option<NodeName>),
+    /// Begins a cluster from a backup that ends at the entry `last`.
+    Restore { last: Index },
     /// Changes the members.
     Membership { voters: Vec<NodeName>, learners: Vec<NodeName> },
 }
@@ -213,6 +215,15 @@ pub enum EntryContent {
 }
 
 impl EntryContent {
+    /// The leader's wall clock in milliseconds since 1970.
+    pub const fn wall_unix_ms(&self) -> u64 {
+        match self {
+            Self::Proposal(Proposal { wall_unix_ms, .. }) | Self::Event { wall_unix_ms, .. } => {
+                *wall_unix_ms
+            }
+        }
+    }
+
     /// The command of a proposal.
     pub const fn command(&self) -> Option<&Command> {
         if let Self::Proposal(proposal) = self { Some(&proposal.command) } else { None }

@@ -282,7 +282,7 @@ impl StateView {
         if index >= self.next_index() {
             return Ok(None);
         }
-        let piece = self.record_piece(index, None, |_| true)?;
+        let piece = self.record_piece(self.skip_lost(index), None, |_| true)?;
         Ok(piece.items.first().map(|item| item.header().wall_unix_ms))
     }
 

@@ -11,6 +11,7 @@
 //!   length in the input.
 
 mod decode;
+mod history;
 
 use std::io;
 use std::iter::once;
@@ -22,6 +23,7 @@ use bytes::{Bytes, BytesMut};
 pub use self::decode::in_turn;
 pub(crate) use self::decode::insert_ascending;
 pub use self::decode::{JoinFn, Summary, decode, import, verify};
+pub use self::history::{History, HistoryDecoder, HistorySink, HistorySummary};
 
 use super::dedup::WriteRecord;
 use super::kv::{KEY_OVERHEAD_BYTES, StateView};
@@ -121,6 +123,7 @@ pub fn encode<'a>(
         .chain(number(view.compacted_index().get()))
         .chain([view.discarded.index.get(), view.discarded.unix_ms].into_iter().flat_map(number))
         .chain(retention_field(view).map(|bytes| Section::Bytes(bytes.to_vec())))
+        .chain(lost_list(view).flat_map(number))
         .chain([sequence, value_id, view.changes.changes_end.get()].into_iter().flat_map(number))
         .chain(once(Section::Bytes(view.hash().to_bytes().to_vec())))
         .chain(once(Section::Checksum));
@@ -138,6 +141,12 @@ fn tombstone_list(view: &StateView) -> impl Iterator<Item = u64> + Send {
     count.into_iter().chain(tombstones.iter().map(|id| id.get()))
 }
 
+/// The number of the restores and the indexes that each has skipped, if the format has them.
+fn lost_list(view: &StateView) -> impl Iterator<Item = u64> + Send {
+    let count = (view.format() >= Format::RESTORES).then_some(view.lost.len() as u64);
+    count.into_iter().chain(view.lost.iter().flat_map(|lost| [lost.start.get(), lost.end.get()]))
+}
+
 /// The last retention or zeros, if the format has that field.
 fn retention_field(view: &StateView) -> Option<[u8; Retention::BYTES]> {
     (view.format() >= Format::RETENTION)
@@ -152,6 +161,7 @@ pub fn encoded_len(view: &StateView, extra: &[u8], form: Form) -> u64 {
         (view.leases_len() as u64, LEASE_BYTES),
         (view.tokens_len() as u64, TOKEN_FIXED_BYTES),
         (tombstone_list(view).count() as u64, 8),
+        (lost_list(view).count() as u64, 8),
     ];
     let content = [
         extra.len() as u64,

@@ -22,6 +22,9 @@ pub enum ReadError {
         /// The time of the oldest record, in milliseconds since 1970.
         oldest_unix_ms: Option<u64>,
     },
+    /// The reader has seen an entry from `first` on, but the restore at the entry `restore` lacks them.
+    #[error("the entries from index {first} on were lost before the restore at index {restore}")]
+    Lost { first: Index, restore: Index },
     /// These records may be before or after the time that was searched.
     #[error("a clock was wrong, so the time is somewhere from index {first} to {last}")]
     AmbiguousTime { first: Index, last: Index },
@@ -62,6 +65,26 @@ pub struct HistorySpan {
     pub last_unix_ms: u64,
     /// The wall clocks of all items are within this.
     pub times: RangeInclusive<u64>,
+}
+
+/// Where a history table begins.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct HistoryStart {
+    pub sequence: Sequence,
+    pub index: Index,
+    /// No entry from this index up to the table has changed a key.
+    pub earlier_changes_end: Index,
+}
+
+impl HistoryStart {
+    /// Moves past the first item.
+    pub fn skip(&mut self, item: &HistoryItem) {
+        self.sequence += 1;
+        self.index = item.index().next();
+        if item.as_change().is_some() {
+            self.earlier_changes_end = self.index;
+        }
+    }
 }
 
 /// Records that are read from disk while the iterator runs.

@@ -995,9 +995,9 @@ fn there_are_at_most_10000_tokens_and_without_them_the_state_is_as_before() {
     empty.apply(at(20_002), None).unwrap();
     assert_ne!(state.current().hash(), empty.current().hash());
     state.drop_tokens();
-    state.start_new_cluster(at(30_000));
-    empty.start_new_cluster(at(30_000));
-    assert_eq!(state.current().hash(), empty.current().hash());
+    state.start_new_cluster(at(30_000), 0);
+    empty.start_new_cluster(at(30_000), 0);
+    assert_eq!(state.current().total_digest(), empty.current().total_digest());
     assert_eq!(state.current().estimated_bytes(), 0);
 }
 

@@ -33,6 +33,8 @@ impl StateView {
         let all = self.records_start()..self.next_index();
         let later = self.first_within(all.clone(), &(unix_ms.saturating_add(1)..=horizon))?;
         let earlier_end = self.end_of_last_within(all, &(0..=unix_ms))?;
+        let later = self.skip_lost(later);
+        let earlier_end = self.skip_lost(earlier_end);
         let uncertain = if later == earlier_end {
             self.uncertain_around(later, unix_ms)?
         } else if later < earlier_end && self.is_skew(later..earlier_end, unix_ms)? {
@@ -43,7 +45,7 @@ impl StateView {
         if uncertain.is_empty() {
             return Ok(later);
         }
-        let last = uncertain.end.previous().unwrap_or_default();
+        let last = self.entry_before(uncertain.end).unwrap_or_default();
         Err(ReadError::AmbiguousTime { first: uncertain.start, last })
     }
 
@@ -57,7 +59,7 @@ impl StateView {
 
     /// An index at which the keys were as at this time. See [`Self::index_after`].
     pub fn index_at(&self, unix_ms: u64, now_unix_ms: u64) -> Result<Index, ReadError> {
-        Ok(self.index_after(unix_ms, now_unix_ms)?.previous().unwrap_or_default())
+        Ok(self.entry_before(self.index_after(unix_ms, now_unix_ms)?).unwrap_or_default())
     }
 
     /// The index after the oldest records that are all before the time `unix_ms`. A record that is
@@ -102,7 +104,7 @@ impl StateView {
         let start = self.records_start();
         let end = self.next_index();
         let mut uncertain = crossing..crossing;
-        if let Some(previous) = crossing.previous().filter(|previous| *previous >= start)
+        if let Some(previous) = self.entry_before(crossing).filter(|previous| *previous >= start)
             && let Some(own) = self.record_unix_ms(previous)?
         {
             let later = own.saturating_add(CLOCK_SKEW_MAX_MS + 1)..=unix_ms;

@@ -37,7 +37,7 @@ impl LargeValue {
 }
 
 /// `None` for a value that stays in the index.
-fn reference(id: u64, value: &Value) -> Option<ValueRef> {
+pub(crate) fn reference(id: u64, value: &Value) -> Option<ValueRef> {
     let (length, stored) = (value.as_bytes().len(), value.stored_bytes());
     // The limits of values and content types are below the maximum of these fields.
     (length > INLINE_VALUE_MAX_BYTES).then(|| ValueRef {

@@ -1,4 +1,4 @@
-//! Writes new values and changes to tables: those of a running state, or of one that is imported.
+//! Writes the new values and changes of a state to tables.
 
 use std::io;
 use std::ops::Range;
@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use bitacora_os::{disk, lock};
 use bitacora_state::snapshot::{Form, encoded_len};
-use bitacora_state::{Corruption, Frontier, StateView, ValueSink};
+use bitacora_state::{Corruption, Frontier, HistoryStart, StateView};
 use bitacora_types::{Index, Value};
-use bytes::Bytes;
 use roaring::RoaringTreemap;
 
 use crate::Storage;
 use crate::directory::FileKind;
-use crate::records::{HistoryStart, HistoryWriter, add_value};
+use crate::records::{HistoryWriter, add_value};
 use crate::table::{Table, TableWriter};
 use crate::version::TableSet;
 
@@ -127,7 +126,7 @@ impl Storage {
     }
 
     fn write_values(&self, view: &StateView, ids: Range<u64>) -> io::Result<Vec<Arc<Table>>> {
-        let mut values = Import::new(self, ids.start, 2 * self.table_bytes);
+        let mut values = ValueWriter::new(self, ids.start, 2 * self.table_bytes);
         for id in ids {
             let value = view.values().unflushed(id).filter(|value| value.is_intact());
             values.store(
@@ -204,15 +203,10 @@ impl Storage {
         }
         self.dir.cache.skip_values(freed.iter().map(|(_, value)| *value));
     }
-
-    /// Starts to fill an empty directory.
-    pub fn import(&self) -> Import<'_> {
-        Import::new(self, 0, self.table_bytes)
-    }
 }
 
 /// Writes values with consecutive ids to tables.
-pub struct Import<'a> {
+pub(crate) struct ValueWriter<'a> {
     storage: &'a Storage,
     table_bytes: u64,
     next_id: u64,
@@ -220,32 +214,13 @@ pub struct Import<'a> {
     tables: Vec<Arc<Table>>,
 }
 
-impl<'a> Import<'a> {
-    fn new(storage: &'a Storage, next_id: u64, table_bytes: u64) -> Self {
+impl<'a> ValueWriter<'a> {
+    pub(crate) fn new(storage: &'a Storage, next_id: u64, table_bytes: u64) -> Self {
         Self { storage, table_bytes, next_id, open: None, tables: Vec::new() }
     }
 
-    fn finish_table(&mut self) -> io::Result<()> {
-        let Some(table) = self.open.take() else { return Ok(()) };
-        let span = self.next_id - table.meta.records..self.next_id;
-        self.tables.push(table.finish(span)?);
-        Ok(())
-    }
-
-    fn into_tables(mut self) -> io::Result<Vec<Arc<Table>>> {
-        self.finish_table().map(|()| self.tables)
-    }
-
-    /// Commits the first state of a new cluster, whose large values this has stored. Blocks.
-    pub fn commit(self, view: &StateView, extra: Bytes) -> io::Result<()> {
-        let (storage, values) = (self.storage, self.into_tables()?);
-        storage.edit(|tables| (tables.values, tables.end) = (values, view.frontier()));
-        storage.checkpoint(view, extra).map(drop)
-    }
-}
-
-impl ValueSink for Import<'_> {
-    fn store(&mut self, value: &Value) -> io::Result<u64> {
+    /// Returns the id of the value.
+    pub(crate) fn store(&mut self, value: &Value) -> io::Result<u64> {
         let table = match &mut self.open {
             Some(table) => table,
             none => none.insert(TableWriter::create(&self.storage.dir, FileKind::Values, 0)?),
@@ -256,5 +231,19 @@ impl ValueSink for Import<'_> {
             self.finish_table()?;
         }
         Ok(self.next_id - 1)
+    }
+
+    /// Returns all tables so far.
+    pub(crate) fn finish_table(&mut self) -> io::Result<&[Arc<Table>]> {
+        if let Some(table) = self.open.take() {
+            let span = self.next_id - table.meta.records..self.next_id;
+            self.tables.push(table.finish(span)?);
+        }
+        Ok(&self.tables)
+    }
+
+    pub(crate) fn into_tables(mut self) -> io::Result<Vec<Arc<Table>>> {
+        self.finish_table()?;
+        Ok(self.tables)
     }
 }

@@ -12,7 +12,7 @@ use crate::Storage;
 use crate::collector::{Collector, SMALL_TABLES_MAX};
 use crate::directory::FileKind;
 use crate::manifest::TableMeta;
-use crate::records::{HistoryStart, HistoryWriter};
+use crate::records::HistoryWriter;
 use crate::snapshot::Snapshot;
 use crate::table::Table;
 use crate::version::TableSet;
@@ -109,7 +109,7 @@ impl Storage {
         first: Index,
     ) -> io::Result<()> {
         let Some((oldest, newest)) = old.first().zip(old.last()) else { return Ok(()) };
-        let mut start = HistoryStart::of(&oldest.meta);
+        let mut start = oldest.meta.history_start();
         let mut items = old.iter().flat_map(|table| table.items(table.meta.start)).peekable();
         while let Some(Ok(item)) =
             items.next_if(|it| it.as_ref().is_ok_and(|it| it.index() < first))

@@ -22,6 +22,7 @@ mod flush;
 #[cfg(any(test, feature = "test-util"))]
 pub mod fuzzing;
 mod history;
+mod import;
 mod maintenance;
 mod manifest;
 mod records;
@@ -49,7 +50,7 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 
 pub use self::directory::FileKind;
-pub use self::flush::Import;
+pub use self::import::Import;
 pub use self::maintenance::Goals;
 pub use self::repair::{RecordsRequest, RecordsResponse, Repair};
 pub use self::snapshot::{Progress, Snapshot};

@@ -12,7 +12,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bitacora_state::{HistoryItem, KeyIndex, ReadError, RecordHeader, Sequence};
+use bitacora_state::{HistoryItem, HistoryStart, KeyIndex, ReadError, RecordHeader, Sequence};
 use bitacora_types::{Index, IndexEntry, Key, Value};
 use bytes::Bytes;
 use roaring::RoaringTreemap;
@@ -48,30 +48,12 @@ pub(crate) fn decode_value(record: &[u8]) -> Option<Value> {
     Value::from_stored_bytes(stored, (*content_type_len).into()).ok()
 }
 
-/// Where a history table begins.
-#[derive(Clone, Copy)]
-pub(crate) struct HistoryStart {
-    pub(crate) sequence: Sequence,
-    pub(crate) index: Index,
-    /// No entry from this index up to the table has changed a key.
-    pub(crate) earlier_changes_end: Index,
-}
-
-impl HistoryStart {
-    pub(crate) const fn of(table: &TableMeta) -> Self {
-        Self {
-            sequence: table.start,
-            index: Index::new(table.history.start_index),
-            earlier_changes_end: Index::new(table.history.earlier_changes_end),
-        }
-    }
-
-    /// Moves past the first item.
-    pub(crate) fn skip(&mut self, item: &HistoryItem) {
-        self.sequence += 1;
-        self.index = item.index().next();
-        if item.as_change().is_some() {
-            self.earlier_changes_end = self.index;
+impl TableMeta {
+    pub(crate) const fn history_start(&self) -> HistoryStart {
+        HistoryStart {
+            sequence: self.start,
+            index: Index::new(self.history.start_index),
+            earlier_changes_end: Index::new(self.history.earlier_changes_end),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use bitacora_os::lock;
-use bitacora_state::{HistoryItem, LargeValue, StateView};
+use bitacora_state::{HistoryItem, HistoryStart, LargeValue, StateView};
 use bitacora_types::{Index, VALUE_MAX_BYTES};
 use bytes::Bytes;
 use itertools::Itertools;
@@ -17,7 +17,7 @@ use roaring::RoaringTreemap;
 
 use crate::Storage;
 use crate::directory::FileKind;
-use crate::records::{HistoryStart, HistoryWriter, decode_value, encode_value};
+use crate::records::{HistoryWriter, decode_value, encode_value};
 use crate::table::{Table, TableWriter, numbered_key};
 use crate::version::{TableSet, find};
 
@@ -206,7 +206,7 @@ impl Storage {
             missing,
             required,
             has_gained: false,
-            start: HistoryStart::of(&table.meta),
+            start: table.meta.history_start(),
             cutoff: self.cutoff(),
         };
         for (number, record) in table.numbered(table.meta.start).flatten() {
@@ -313,7 +313,7 @@ impl Storage {
             }
         }
         let tables = &self.version().tables;
-        let oldest = tables.history.first().map(|table| HistoryStart::of(&table.meta));
+        let oldest = tables.history.first().map(|table| table.meta.history_start());
         RecordsResponse {
             crc: checksum(request, &records),
             records,

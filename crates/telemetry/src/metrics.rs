@@ -319,8 +319,13 @@ table! {
         snapshot_timestamp: Gauge [] = "bitacora_snapshot_timestamp_seconds"
             "Unix time at which this node wrote its newest snapshot; 0 if there is none.";
         backup_timestamp: Gauge [] = "bitacora_backup_timestamp_seconds"
-            "Unix time of the last verified, current backup that this node has sent to a client, \
-             or has found in `backup_dir`; 0 if there was none since its start.";
+            "Unix time up to which a backup has all writes: one that this node has sent to a client, \
+             or has written to `backup_dir` as the leader; 0 if there was none since its start.";
+        backup_lag: Gauge [] = "bitacora_backup_lag_seconds"
+            "On the leader, the age of the oldest entry that a restore from `backup_dir` would lack; \
+             otherwise 0.";
+        backup_interval: Gauge [] = "bitacora_backup_interval_seconds"
+            "The option `backup_interval`; 0 without `backup_dir`.";
         snapshot_sent_bytes: Counter [] = "bitacora_snapshot_sent_bytes_total"
             "Bytes of snapshots that followers have received from this node.";
     }

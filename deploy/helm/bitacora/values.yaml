@@ -39,12 +39,14 @@ options:
 # More variables, as in a container's `env`.
 extraEnv: []
 
-# Scheduled backups (docs/guides/backup.md).
+# Continuous backups (docs/guides/backup.md).
 backup:
   # s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH, or a directory in extraVolumeMounts that
   # all pods share. Give each cluster its own. Empty: no backups.
   url: ""
-  interval: 1h
+  # How often new entries are uploaded.
+  interval: 10s
+  # The number of generations. Each usually covers a day.
   kept: 24
   # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID. With a workload identity, use
   # serviceAccount.annotations instead.
@@ -54,9 +56,11 @@ backup:
 restore:
   # Without it, a lost cluster returns empty, and its backups become the newest in backup.url.
   enabled: true
-  # A backup, a snapshot of etcd, or a folder. Empty: the newest good backup in backup.url, and an
+  # A backup, a snapshot of etcd, or a folder. Empty: the newest generation in backup.url, and an
   # empty cluster if that has no files. Clear it after the restore, or the next restore uses it again.
   url: ""
+  # INDEX:END, in quotes. Accepts the loss of the entries after INDEX, if the backups end at END.
+  to: ""
 
 # Set no CPU limit: a throttled leader looks like a failed one. A node sizes itself by the memory
 # limit: the index of keys may take a quarter of it (docs/reference/limits.md).

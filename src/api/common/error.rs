@@ -204,6 +204,9 @@ impl From<StoreError> for ApiError {
             StoreError::Compacted { first, first_unix_ms } => api.with_extensions(|it| {
                 (it.first_index, it.first_time_ms) = (Some(first.get()), *first_unix_ms);
             }),
+            StoreError::Lost { restore, .. } => {
+                api.with_extensions(|it| it.first_index = Some(restore.get()))
+            }
             StoreError::AcksMissing { receipt } => {
                 let receipt = Receipt::from(&**receipt);
                 api.with_extensions(|it| it.receipt = Some(receipt)).with_outcome(error.outcome())

@@ -31,6 +31,10 @@ const RATE_MIN_BYTES_PER_S: u64 = 64 << 10;
 /// Chunks that are buffered for the client.
 const BUFFERED_CHUNKS: usize = 2;
 
+/// Marks a response whose client may stop reading for long, because it uploads what it has read.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SlowReader;
+
 /// The right to keep an old version of the state in memory.
 pub(crate) struct Transfer {
     app: App,
@@ -100,7 +104,12 @@ pub(crate) fn send_verified(
         !is_aborted
     }));
     match verified {
-        Ok(()) => send(last?),
+        Ok(summary) => {
+            if summary.history.is_some_and(|history| history.is_damaged) {
+                tracing::warn!(event = "backup_history_damaged", "a backup lacks older records");
+            }
+            send(last?)
+        }
         Err(_) if is_aborted => None,
         Err(error) => {
             tracing::error!(event = "backup_failed", %error, "{CORRUPT_BACKUP_ADVICE}");

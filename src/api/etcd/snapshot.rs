@@ -18,7 +18,9 @@ use super::proto::{Empty, ResponseHeader, SnapshotResponse};
 use super::reply::Reply;
 use super::status::Status;
 use crate::api::common::transfer::{ChunkSender, Transfer};
-use crate::store::{CORRUPT_BACKUP_ADVICE, Consistency, STREAM_READ_TIMEOUT, Store, StoreError};
+use crate::store::{
+    CORRUPT_BACKUP_ADVICE, Consistency, Content, STREAM_READ_TIMEOUT, Store, StoreError,
+};
 
 /// Maximum bytes of the file in one response.
 const BLOB_MAX_BYTES: usize = 256 << 10;
@@ -46,7 +48,7 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotRespo
     call.access.revalidate(&app)?;
     app.store.check_undisputed()?;
     // This fails on a node that has not received the data of its cluster yet.
-    let length = app.store.backup()?.encoded_len();
+    let length = app.store.backup(Content::Keys)?.header.estimated_bytes();
     let view = app.store.state_view(Consistency::Stale).value;
     let extent = (view.applied().map(|at| at.index).unwrap_or_default(), length);
     let deadline = Instant::now() + STREAM_READ_TIMEOUT;

@@ -251,6 +251,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .response_headers(&[
             "Bitacora-Index",
             "Bitacora-Current",
+            "Bitacora-History",
             "Cache-Control",
             "Content-Disposition",
         ])

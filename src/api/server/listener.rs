@@ -57,6 +57,7 @@ use crate::api::common::auth::audit::AuditLog;
 use crate::api::common::auth::policy::{AuthPolicy, ConnectionTrust};
 use crate::api::common::headers::FORWARDED_BY;
 use crate::api::common::on_drop::OnDrop;
+use crate::api::common::transfer::SlowReader;
 
 /// Maximum headers of a request.
 const HEADERS_MAX: usize = 64;
@@ -314,6 +315,7 @@ impl Server {
                 state.is_peer.store(true, Ordering::Relaxed);
                 state.client.account.identify(&Tenant::Node);
             }
+            state.progress.set_slow_reader(response.extensions().get::<SlowReader>().is_some());
             if state.is_client() && draining.load(Ordering::Relaxed) {
                 response.headers_mut().insert(header::CONNECTION, CLOSE);
             }

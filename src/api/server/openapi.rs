@@ -35,6 +35,7 @@ const RESPONSE_HEADERS: &[(&str, &str, &str)] = &[
     ("Bitacora-Has-More", "Boolean", "Whether the next page may have records."),
     ("Bitacora-Next-Cursor", "Text", "The `cursor` of the next page, percent-encoded."),
     ("Bitacora-Current", "Boolean", "Whether the node was in contact with a majority."),
+    ("Bitacora-History", "Boolean", "Whether the backup has the history, which needs `admin`."),
     ("Bitacora-Error-Code", "Text", "The `code` of the error."),
     ("ETag", "Text", "The index of the key's last change, in quotes. Of a list: of any key."),
     ("Retry-After", "Unsigned", "Seconds to wait before the next try."),

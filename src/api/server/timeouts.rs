@@ -19,6 +19,8 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 /// How long a client may read nothing of its response.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for a backup. One request to an object store, with its retries, may take 75 seconds.
+const SLOW_READER_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long the node reads and drops what a client still sends after the last response: as long as
 /// a body may take.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -51,6 +53,8 @@ pub(super) const CHECKS_PER_TIMEOUT: u8 = 8;
 pub(super) struct ConnectionProgress {
     /// The client has not read all that was sent.
     unsent: AtomicBool,
+    /// The current response has [`SLOW_READER_TIMEOUT`].
+    is_slow_reader: AtomicBool,
     /// The connection ends while it is idle, and the node has not notified its client.
     announce_close: AtomicBool,
     /// Calls of [`Self::is_head_overdue`] since the next request's head began, or one of the values
@@ -92,6 +96,11 @@ impl ConnectionProgress {
     pub(super) fn on_request_head(&self) {
         self.announce_close.store(false, Ordering::Relaxed);
         self.set_head(HEAD_COMPLETE);
+    }
+
+    /// A response begins.
+    pub(super) fn set_slow_reader(&self, is_slow: bool) {
+        self.is_slow_reader.store(is_slow, Ordering::Relaxed);
     }
 
     /// The response is complete.
@@ -158,7 +167,9 @@ impl TimeoutStream {
         mut written: Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
         if written.is_pending() {
-            let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT)));
+            let is_slow_reader = self.progress.is_slow_reader.load(Ordering::Relaxed);
+            let timeout = if is_slow_reader { SLOW_READER_TIMEOUT } else { WRITE_TIMEOUT };
+            let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(timeout)));
             if timer.as_mut().poll(cx).is_ready() {
                 written = Poll::Ready(match socket::send_nonblocking(&self.inner, first) {
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {

@@ -55,6 +55,8 @@ const MEMBER_CHECKS: &[fn(&MemberReport, &Report) -> CheckResult] = &[
     low_disk_space,
     memory_high,
     backup_failed,
+    backup_behind,
+    backup_folder,
     overloaded,
     short_history,
     cpu_starved,
@@ -412,7 +414,32 @@ fn backup_failed(_: &MemberReport, report: &Report) -> CheckResult {
         "backup_failed",
         format!("it cannot write scheduled backups: {}", report.backup_error.as_ref()?),
         "check that backup_dir is reachable and writable with the credentials of this node, and \
-         has space; the node tries again each minute",
+         has space; the node keeps trying",
+    ))
+}
+
+fn backup_behind(_: &MemberReport, report: &Report) -> CheckResult {
+    /// The time for an upload with its retries.
+    const GRACE_MS: u64 = 60_000;
+    let allowed_ms = report.backup_interval_ms?.saturating_add(GRACE_MS);
+    let lag_s = report.backup_lag_ms.filter(|lag_ms| *lag_ms > allowed_ms)? / 1000;
+    let reach = report.backup_index.map(|index| format!(", after index {index}"));
+    Some(Warning.finding(
+        "backup_behind",
+        format!(
+            "a restore would lack the writes of the last {lag_s} s{}",
+            reach.unwrap_or_default()
+        ),
+        "if its log shows `backup_started`, wait for that full backup. Otherwise look for \
+         `backup_failed` there, and run `bitacora backup list` on backup_dir",
+    ))
+}
+
+fn backup_folder(_: &MemberReport, report: &Report) -> CheckResult {
+    Some(Warning.finding(
+        "backup_folder",
+        report.backup_warning.clone()?,
+        "new writes are still saved; `bitacora backup list` shows what backup_dir has",
     ))
 }
 

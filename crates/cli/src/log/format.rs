@@ -53,6 +53,7 @@ fn format_action(record: &Record) -> String {
         "lease" => "revoke a lease".to_owned(),
         "undo" => format!("undo of {}", or_dash(record.undoes)),
         "discard" => format!("discard all records up to {}", or_dash(record.until)),
+        "restore" => format!("restore of a backup that ends at {}", or_dash(record.until)),
         "retention" => format!(
             "{} removes all records up to {}",
             or_dash(record.limit.as_ref()),

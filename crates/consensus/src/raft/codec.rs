@@ -267,7 +267,7 @@ pub(super) fn put_entry(out: &mut BytesMut, entry: &Entry) {
 }
 
 /// Decodes an entry. Its payload shares the buffer.
-pub(super) fn decode_entry(mut bytes: Bytes) -> Result<Entry> {
+pub(crate) fn decode_entry(mut bytes: Bytes) -> Result<Entry> {
     check_version(&mut bytes)?;
     let kind = bytes.try_get_u8()?;
     let log_id = get_log_id(&mut bytes)?;

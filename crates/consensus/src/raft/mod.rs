@@ -25,7 +25,9 @@ pub(crate) mod fuzzing;
 
 pub use self::acks::Ack;
 pub use self::activity::{Activity, WriteTimeline};
-pub(crate) use self::codec::{checked_position, decode_snapshot_meta, encode_snapshot_meta};
+pub(crate) use self::codec::{
+    checked_position, decode_entry, decode_snapshot_meta, encode_snapshot_meta,
+};
 pub(crate) use self::election::campaign::encode_pre_vote_probe;
 pub(crate) use self::membership::address_book::MemberAddress;
 pub(crate) use self::membership::change::{ChangeMembersError, is_joint};
@@ -37,8 +39,6 @@ pub use self::storage::replay::Salvage;
 pub(crate) use self::storage::replay::replay_files;
 pub use self::storage::state_machine::BlockedApply;
 
-#[cfg(test)]
-pub(crate) use self::types::Membership;
 #[cfg(any(test, feature = "test-util"))]
 pub(crate) use self::types::log_id;
 pub(crate) use self::types::{

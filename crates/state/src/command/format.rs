@@ -18,6 +18,8 @@ impl Format {
     pub const TTL_IN_TXN: Self = Self::RETENTION;
     /// It also adds the annotation of a proposal, and the rights in the record of a token.
     pub const ANNOTATIONS: Self = Self::RETENTION;
+    /// It also adds the record of a restore, and the history in a backup.
+    pub const RESTORES: Self = Self::RETENTION;
     /// The newest format that this release reads.
     pub const NEWEST: Self = Self::RETENTION;
 

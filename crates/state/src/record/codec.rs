@@ -160,6 +160,10 @@ fn put_action(out: &mut Vec<u8>, action: &Action) {
             out.put_u64_le(first.get());
             put_text(out, Some(limit.as_str()));
         }
+        Action::Restore { last } => {
+            out.put_u8(15);
+            out.put_u64_le(last.get());
+        }
     }
 }
 
@@ -185,6 +189,7 @@ fn get_action(input: &mut &[u8]) -> Option<Action> {
             first: get_index(input)?,
             limit: get_one_of(input, HistoryLimit::ALL, HistoryLimit::as_str)?,
         },
+        15 => Action::Restore { last: get_index(input)? },
         _ => return None,
     })
 }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Read};
+use std::ops::Range;
 use std::sync::mpsc::{self, Sender};
 
 use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, TokenId, Value, WriteId};
@@ -35,7 +36,8 @@ pub fn decode(reader: impl Read, join: JoinFn) -> Result<(State, Vec<u8>), Snaps
     decode_state(reader, None, join)
 }
 
-/// Like [`decode`] for [`Form::Backup`]. The state is only good for [`State::start_new_cluster`].
+/// Like [`decode`] for [`Form::Backup`]. Its large values get new ids, so the state is no replica
+/// of the old cluster: it must end in [`State::start_new_cluster`].
 pub fn import(
     reader: impl Read,
     sink: &mut dyn ValueSink,
@@ -72,6 +74,7 @@ pub struct Summary {
     /// Bytes of keys and values.
     pub key_value_bytes: u64,
     pub hash: StateHash,
+    pub frontier: Frontier,
 }
 
 /// Decodes a snapshot and checks its state hash and its checksum, without the memory for its state.
@@ -94,7 +97,8 @@ pub fn verify(reader: impl Read, form: Form) -> Result<(Summary, Vec<u8>), Snaps
     input.tokens_and_hash(&mut view, sum)?;
 
     input.finish()?;
-    Ok((Summary { applied, keys, key_value_bytes, hash: view.hash().with_digests(sum) }, extra))
+    let hash = view.hash().with_digests(sum);
+    Ok((Summary { applied, keys, key_value_bytes, hash, frontier: view.frontier() }, extra))
 }
 
 struct Decoder<'a, R> {
@@ -149,6 +153,9 @@ impl<'a, R: Read> Decoder<'a, R> {
             if view.retention.is_none() && bytes != [0; Retention::BYTES] {
                 return Err(SnapshotError::Corrupt("its retention is not valid"));
             }
+        }
+        if view.format() >= Format::RESTORES {
+            view.lost = self.lost(view.next_index())?.into();
         }
         let (sequence, value_id) = (self.u64("frontier")?, self.u64("frontier")?);
         let (changes_end, index) = (Index::new(self.u64("revision")?), view.next_index());
@@ -375,6 +382,20 @@ impl<'a, R: Read> Decoder<'a, R> {
             tokens.add_tombstone(id);
         }
         Ok(())
+    }
+
+    /// All ranges end before the entry `next`.
+    fn lost(&mut self, next: Index) -> Result<Vec<Range<Index>>, SnapshotError> {
+        let mut ranges = Vec::<Range<Index>>::new();
+        for _ in 0..self.u64("restores")? {
+            let lost = Index::new(self.u64("restore")?)..Index::new(self.u64("restore")?);
+            let is_in_order = ranges.last().is_none_or(|earlier| earlier.end < lost.start);
+            if !is_in_order || lost.start > lost.end || lost.end >= next {
+                return Err(SnapshotError::Corrupt("the indexes of a restore are not valid"));
+            }
+            ranges.push(lost);
+        }
+        Ok(ranges)
     }
 
     fn entry(&mut self) -> Result<(Key, IndexEntry), SnapshotError> {

@@ -143,6 +143,10 @@ spec:
             - name: BITACORA_RESTORE_FROM
               value: {{ quote . }}
             {{- end }}
+            {{- with .Values.restore.to }}
+            - name: BITACORA_RESTORE_TO
+              value: {{ quote . }}
+            {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

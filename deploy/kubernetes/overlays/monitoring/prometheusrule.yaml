@@ -662,3 +662,18 @@ spec:
             summary: "Cluster {{ $labels.cluster }} has no backup from the last day."
             description: "If a majority of the disks is lost, so are the writes since the last backup. First check the option backup_dir, or the job that takes backups."
             runbook: docs/runbooks/BitacoraBackupOld.md
+
+        # The first full backup of a large cluster takes some minutes.
+        - alert: BitacoraBackupOld
+          expr: |
+            max by (cluster, job) (
+              bitacora_backup_lag_seconds{job="bitacora"} > bitacora_backup_interval_seconds{job="bitacora"} + 300
+            )
+          for: 10m
+          labels:
+            severity: warning
+            reason: schedule_behind
+          annotations:
+            summary: "Cluster {{ $labels.cluster }}: a restore would lack the writes of the last {{ $value | humanizeDuration }}."
+            description: "If a majority of the disks is lost, so are these writes. First run bitacora doctor, which shows why the uploads fail."
+            runbook: docs/runbooks/BitacoraBackupOld.md

@@ -187,7 +187,13 @@ impl Access {
         let may_read = |key: &[u8]| token.rights.read.iter().any(|prefix| key.starts_with(prefix));
         match (item.key(), &header.action) {
             (Some(key), _) => may_read(key.as_bytes()),
-            (None, Action::Leader(_) | Action::Upgrade(_) | Action::Retention { .. }) => true,
+            (
+                None,
+                Action::Leader(_)
+                | Action::Upgrade(_)
+                | Action::Retention { .. }
+                | Action::Restore { .. },
+            ) => true,
             (None, _) => {
                 !needs_admin && (header.author.as_str() == token.name.as_str() || may_read(b""))
             }

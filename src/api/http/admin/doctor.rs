@@ -59,6 +59,7 @@ pub(super) fn local_report(app: &App) -> Report {
     let since = app.store.monotonic_now().saturating_sub(REPORT_WINDOW);
     let (syncs, lateness) = (vitals.syncs.stats_since(since), vitals.loop_lag.stats_since(since));
     let (space, timing) = (vitals.disk_space(), app.store.timing());
+    let backups = app.store.backup_status();
     Report {
         node: app.node_info.name.to_string(),
         cluster_id: Some(app.store.identity().cluster.to_string()),
@@ -81,7 +82,11 @@ pub(super) fn local_report(app: &App) -> Report {
         disk_free_bytes: space.map(|space| space.free),
         disk_full: app.store.disk_space().level != SpaceLevel::Enough,
         state_full: app.store.is_state_full(),
-        backup_error: app.store.backup_error(),
+        backup_interval_ms: backups.as_ref().map(|_| whole_ms(app.config.backups.interval)),
+        backup_index: backups.as_ref().and_then(|it| it.saved).map(Index::get),
+        backup_lag_ms: backups.as_ref().and_then(|it| it.lag).map(whole_ms),
+        backup_warning: backups.as_ref().and_then(|it| it.warning.clone()),
+        backup_error: backups.and_then(|it| it.error),
         memory_used_bytes: app.admission.process_memory().used_bytes(),
         memory_max_bytes: app.config.limits.memory_max_bytes,
         history_age_ms: (app.store.with_state(StateView::history_start_unix_ms))

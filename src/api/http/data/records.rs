@@ -110,6 +110,7 @@ pub(super) const fn kind_name(action: &Action) -> &'static str {
         Action::Token { .. } => "token",
         Action::Leader(_) => "leader",
         Action::Membership { .. } => "membership",
+        Action::Restore { .. } => "restore",
     }
 }
 
@@ -140,6 +141,7 @@ fn action_json(action: &Action) -> Record {
             limit: Some(limit.as_str().to_owned()),
             ..Record::default()
         },
+        Action::Restore { last } => Record { until: Some(last.get()), ..Record::default() },
         Action::Upgrade(format) => Record { format: Some(format.get()), ..Record::default() },
         Action::Token { action, name, rights } => Record {
             token: name

@@ -8,7 +8,7 @@ use bitacora_config::LogConfig;
 use bitacora_os::{Os, lock};
 use bitacora_peer::envelope::NodeIdentity;
 use bitacora_state::StateView;
-use bitacora_storage::Import;
+use bitacora_storage::Storage;
 use bitacora_types::Position;
 use bitacora_wal::thread::{self, Limits};
 use bitacora_wal::{CreatePolicy, Driver as _, NoopObserver, Slot, WalError};
@@ -26,14 +26,15 @@ pub(crate) struct FirstNode<'a> {
     pub(crate) member: MemberNode,
 }
 
-/// Writes the files durably. The log continues after `last`, the last entry in `state`. The log is
+/// Writes the files durably. The log continues after the last entry in `state`. The log is
 /// written before the snapshot, because there may be too little space for it.
 pub(crate) fn write_initial_files(
     os: &Os,
     node: FirstNode<'_>,
-    last: Position,
-    (state, values): (&StateView, Import<'_>),
+    storage: &Storage,
+    state: &StateView,
 ) -> Result<(), StartError> {
+    let last = state.applied().ok_or_else(|| StartError::Raft("the state is empty".to_owned()))?;
     let id = node.address.node.get();
     let nodes = BTreeMap::from([(id, node.member)]);
     let membership = Membership::new(vec![BTreeSet::from([id])], nodes);
@@ -43,7 +44,8 @@ pub(crate) fn write_initial_files(
     // A term never decreases, so the new cluster continues in the term of the state.
     write_log(os, node.log_dir, node.address, &Vote::new(last.term.get(), id), last)?;
     let meta = SnapshotMeta { last_log_id: at, last_membership };
-    Ok(values.commit(state, codec::encode_snapshot_meta(&meta))?)
+    storage.checkpoint(state, codec::encode_snapshot_meta(&meta))?;
+    Ok(())
 }
 
 /// Writes a log without entries that continues after `last`.

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use bitacora_os::Os;
 use bitacora_state::{EntryContent, ReadError, State};
+use bitacora_storage::Usage;
 use bitacora_types::{Index, Key, Position};
 use bitacora_wal::ReadOnlyLog;
 use openraft::EntryPayload;
@@ -46,12 +47,18 @@ impl Salvage {
     }
 }
 
+pub(crate) struct ReplayedFiles {
+    pub(crate) meta: SnapshotMeta,
+    pub(crate) state: State,
+    pub(crate) usage: Usage,
+}
+
 /// The newest snapshot, and the entries that follow it. With `salvage`, damaged values are no error.
 pub(crate) fn replay_files(
     os: &Os,
     (data_dir, log_dir): (&Path, &Path),
     mut salvage: Option<&mut Salvage>,
-) -> Result<(SnapshotMeta, State), StartError> {
+) -> Result<ReplayedFiles, StartError> {
     let (storage, mut meta) = files::open(os, data_dir, CACHE_BYTES)?;
     let mut state = storage.load().map_err(|error| files::checkpoint_error(&storage, &error))?;
     let log = ReadOnlyLog::open(&*os.disk, log_dir, state.current().applied().map(|at| at.index))?;
@@ -77,7 +84,7 @@ pub(crate) fn replay_files(
     if let Some(salvage) = salvage {
         salvage.remove_lost_keys(&mut state);
     }
-    Ok((meta, state))
+    Ok(ReplayedFiles { meta, state, usage: storage.usage() })
 }
 
 fn apply(

@@ -1,0 +1,268 @@
+//! A full backup: a header, the state after one entry, and perhaps the history up to it.
+//!
+//! Any node can create one, even without a leader: a view of the state is always consistent. The
+//! header says how old the state was, as far as the node knew.
+
+use std::io::{self, BufRead, BufReader, Read};
+
+use bitacora_consensus::archive::{self, StateCopy};
+use bitacora_os::process;
+use bitacora_state::command::Format;
+use bitacora_state::snapshot::{self, Form, History, HistoryDecoder, HistorySink, HistorySummary};
+use bitacora_state::{DiscardValues, State, StateHash, StateView};
+use bitacora_types::{Position, whole_ms};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    BackupError, ChunkReader, blocks, decode_header, encode_header, expect_end, read_header_lines,
+};
+
+const FORMAT: &str = "bitacora-backup";
+/// Size of the buffer for reading.
+const READ_BYTES: usize = 64 << 10;
+
+/// The header of a full backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupHeader {
+    /// The cluster it was taken from, as in the API.
+    pub cluster_id: String,
+    /// The node it was taken from.
+    pub node: String,
+    /// The last index in the backup.
+    pub index: u64,
+    /// The term of that entry.
+    pub term: u64,
+    /// Number of keys.
+    pub keys: u64,
+    /// Length of the snapshot that follows.
+    pub snapshot_bytes: u64,
+    /// The node's wall clock at that time.
+    pub created_unix_ms: u64,
+    /// Whether the node was in contact with a majority at that time, itself or through its leader.
+    pub current: bool,
+    /// Maximum age of the state at that time. `None`: the node did not know it.
+    pub staleness_ms: Option<u64>,
+    /// Names of the cluster's members.
+    pub members: Vec<String>,
+    /// `None` if no history follows the snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) history: Option<HistoryHeader>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HistoryHeader {
+    estimated_bytes: u64,
+    #[serde(flatten)]
+    pub(crate) basis: Basis,
+}
+
+/// When one of these changes, the schedule begins a new generation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Basis {
+    /// The version of the node.
+    release: String,
+    /// The format of the cluster.
+    state_format: u8,
+    /// An administrator has discarded the records before this index.
+    pub(crate) discarded_before: u64,
+}
+
+impl Basis {
+    pub(crate) fn of(view: &StateView) -> Self {
+        Self {
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            state_format: view.format().get(),
+            discarded_before: view.discarded_before().get(),
+        }
+    }
+}
+
+impl BackupHeader {
+    pub const fn has_history(&self) -> bool {
+        self.history.is_some()
+    }
+
+    /// About the length of the backup.
+    pub fn estimated_bytes(&self) -> u64 {
+        let history_bytes = self.history.as_ref().map_or(0, |history| history.estimated_bytes);
+        self.snapshot_bytes.saturating_add(history_bytes)
+    }
+
+    fn check_content(&self, applied: Option<Position>, keys: u64) -> Result<(), BackupError> {
+        if applied.map(|at| (at.term.get(), at.index.get())) != Some((self.term, self.index)) {
+            return Err(BackupError::Mismatch("index"));
+        }
+        if keys == self.keys { Ok(()) } else { Err(BackupError::Mismatch("number of keys")) }
+    }
+}
+
+/// What a full backup has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Content {
+    /// The keys, leases and tokens.
+    Keys,
+    KeysAndHistory,
+}
+
+/// A full backup that is to be written.
+pub struct Backup {
+    pub header: BackupHeader,
+    header_lines: Bytes,
+    view: StateView,
+    meta: Bytes,
+    history: Option<History>,
+}
+
+impl Backup {
+    /// # Errors
+    /// The header cannot be serialized.
+    pub fn new(copy: StateCopy, content: Content, now_unix_ms: u64) -> io::Result<Self> {
+        let has_history = content == Content::KeysAndHistory;
+        let history = has_history.then(|| History::new(copy.view.clone()));
+        let view = copy.view.without_history().blocking();
+        let header = BackupHeader {
+            cluster_id: copy.cluster.to_string(),
+            node: copy.node.to_string(),
+            index: copy.applied.index.get(),
+            term: copy.applied.term.get(),
+            keys: view.len() as u64,
+            snapshot_bytes: snapshot::encoded_len(&view, &copy.meta, Form::Backup),
+            created_unix_ms: now_unix_ms,
+            current: copy.is_current,
+            staleness_ms: copy.staleness.map(whole_ms),
+            members: copy.members.iter().map(ToString::to_string).collect(),
+            history: has_history.then(|| HistoryHeader {
+                estimated_bytes: copy.history_bytes,
+                basis: Basis::of(&view),
+            }),
+        };
+        // An older release must not take a history for damage, and restore an older backup instead.
+        let version = if has_history { view.format().max(Format::RESTORES) } else { view.format() };
+        let header_lines = encode_header(FORMAT, version, &header)?;
+        Ok(Self { header, header_lines, view, meta: copy.meta, history })
+    }
+
+    /// Its length in bytes. `None` with a history, which is compressed while it is written.
+    pub fn encoded_len(&self) -> Option<u64> {
+        let length = self.header.snapshot_bytes.saturating_add(self.header_lines.len() as u64);
+        self.history.is_none().then_some(length)
+    }
+
+    /// Its bytes, in chunks. Later writes do not change them. Blocks.
+    pub fn chunks(&self) -> impl Iterator<Item = io::Result<Bytes>> {
+        let state = snapshot::encode(&self.view, &self.meta, Form::Backup);
+        let history = self.history.iter().flat_map(|history| blocks::encode(history.parts()));
+        std::iter::once(Ok(self.header_lines.clone()))
+            .chain(state.map(|chunk| chunk.map_err(io::Error::other)))
+            .chain(history)
+    }
+}
+
+/// A full backup that was read and verified.
+#[derive(Debug, Clone)]
+pub struct BackupSummary {
+    pub header: BackupHeader,
+    /// The length of its keys and their values.
+    pub key_value_bytes: u64,
+    pub state_hash: StateHash,
+    pub history: Option<HistorySummary>,
+    /// Its length in bytes.
+    pub bytes: u64,
+}
+
+/// Reads only the header.
+pub fn read_header(mut reader: impl BufRead) -> Result<BackupHeader, BackupError> {
+    decode_header(FORMAT, &read_header_lines(&mut reader)?)
+}
+
+/// Verifies a whole backup without the memory for the state: see [`snapshot::verify`].
+pub fn verify(reader: impl Read) -> Result<BackupSummary, BackupError> {
+    let mut reader = counted(reader);
+    let header = read_header(&mut reader)?;
+    let (state, meta) =
+        read_snapshot(&mut reader, &header, |snapshot| snapshot::verify(snapshot, Form::Backup))?;
+    header.check_content(state.applied, state.keys)?;
+    header.check_content(archive::decode_meta(meta.into()).map_err(invalid_meta)?, state.keys)?;
+    let mut sink = DiscardValues::default();
+    let decoder = HistoryDecoder::new(None, state.frontier, &mut sink);
+    let history = read_history(&mut reader, &header, decoder)?;
+    Ok(BackupSummary {
+        header,
+        key_value_bytes: state.key_value_bytes,
+        state_hash: state.hash,
+        history,
+        bytes: u64::MAX - reader.get_ref().limit(),
+    })
+}
+
+/// Like [`verify`], for the chunks of a backup.
+pub fn verify_chunks(
+    chunks: impl Iterator<Item = io::Result<Bytes>>,
+) -> Result<BackupSummary, BackupError> {
+    verify(ChunkReader::new(chunks))
+}
+
+/// Like [`verify`], and loads the state. `sink` gets its large values and its history.
+pub(crate) fn import(
+    reader: impl Read,
+    sink: &mut dyn HistorySink,
+    on_header: impl FnOnce(&BackupHeader),
+) -> Result<(BackupSummary, State), BackupError> {
+    let mut reader = counted(reader);
+    let header = read_header(&mut reader)?;
+    on_header(&header);
+    let (state, meta) = read_snapshot(&mut reader, &header, |snapshot| {
+        snapshot::import(snapshot, sink, process::run_in_parallel)
+    })?;
+    let view = state.current();
+    let keys = view.len() as u64;
+    header.check_content(view.applied(), keys)?;
+    header.check_content(archive::decode_meta(meta.into()).map_err(invalid_meta)?, keys)?;
+    let decoder = HistoryDecoder::new(Some(view), view.frontier(), sink);
+    let history = read_history(&mut reader, &header, decoder)?;
+    let summary = BackupSummary {
+        header,
+        key_value_bytes: view.key_bytes() + view.value_bytes(),
+        state_hash: view.hash(),
+        history,
+        bytes: u64::MAX - reader.get_ref().limit(),
+    };
+    Ok((summary, state))
+}
+
+/// The limit counts down the bytes that were read.
+fn counted<R: Read>(reader: R) -> BufReader<io::Take<R>> {
+    BufReader::with_capacity(READ_BYTES, reader.take(u64::MAX))
+}
+
+fn invalid_meta(error: io::Error) -> BackupError {
+    BackupError::corrupt(error)
+}
+
+fn read_snapshot<R: Read, T>(
+    reader: R,
+    header: &BackupHeader,
+    decode: impl FnOnce(&mut io::Take<R>) -> Result<T, snapshot::SnapshotError>,
+) -> Result<T, BackupError> {
+    let mut snapshot = reader.take(header.snapshot_bytes);
+    let decoded = decode(&mut snapshot)?;
+    if snapshot.limit() > 0 { Err(BackupError::Mismatch("length")) } else { Ok(decoded) }
+}
+
+/// Reads the rest of the file.
+fn read_history(
+    mut reader: impl BufRead,
+    header: &BackupHeader,
+    mut decoder: HistoryDecoder<'_>,
+) -> Result<Option<HistorySummary>, BackupError> {
+    if !header.has_history() {
+        return expect_end(reader).map(|()| None);
+    }
+    let mut parts = blocks::Decoder::new(&mut reader);
+    while let Some(part) = parts.next()? {
+        decoder.add(&part)?;
+    }
+    expect_end(reader)?;
+    Ok(Some(decoder.finish()?))
+}

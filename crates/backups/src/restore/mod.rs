@@ -1,0 +1,178 @@
+//! Creates a new cluster of one node from a backup or a snapshot of etcd.
+//!
+//! The new cluster has an id of its own, so its node and the nodes of the old cluster refuse each
+//! other's messages. Keys and records keep their indexes, and new entries continue far above them.
+//!
+//! # Invariants
+//! - No index of the lost cluster, or of an earlier restore, is used again. Revisions, fencing tokens
+//!   and lease ids derive from indexes. `clock` has the assumptions.
+
+mod clock;
+mod plan;
+mod replay;
+mod source;
+
+use std::io;
+use std::path::Path;
+
+use bitacora_consensus::archive::{self, RestoreTarget};
+use bitacora_consensus::error::StartError;
+use bitacora_consensus::identity::Identity;
+use bitacora_etcd_snapshot::Import;
+use bitacora_os::Os;
+use bitacora_state::{DiscardValues, State};
+use bitacora_storage::Storage;
+use bitacora_types::{Index, Position, Term};
+
+pub(crate) use self::clock::CLOCK_SKEW_MAX_MS;
+pub use self::clock::WrongClock;
+pub use self::plan::Target;
+pub use self::replay::Replayed;
+pub use self::source::{HashCheck, Source};
+
+use self::clock::Sample;
+use self::replay::Replica;
+use self::source::Opened;
+use crate::Error;
+use crate::format::{self, BackupHeader, BackupSummary};
+
+/// A file that was read and verified.
+pub enum Archive {
+    Backup(Box<BackupSummary>),
+    Etcd(Box<Import>),
+}
+
+/// What a restore is doing.
+#[derive(Debug, Clone, Copy)]
+pub enum Progress<'a> {
+    /// It is about to load the keys of this backup.
+    Loading(&'a BackupHeader),
+    /// It has applied another segment.
+    Replayed(&'a Replayed),
+}
+
+/// The result of [`Source::verify`].
+pub struct Verified {
+    pub archive: Archive,
+    /// For a generation.
+    pub segments: Option<Replayed>,
+}
+
+impl Source {
+    /// Checks the checksums of the file, and of the segments that follow it. Does not apply them.
+    pub fn verify(mut self, temp_dir: &Path) -> Result<Verified, Error> {
+        let name = self.name.clone();
+        let plan = self.plan.take();
+        let sink = &mut DiscardValues::default();
+        let archive = match self.identify(HashCheck::Required, sink, temp_dir)? {
+            Opened::Etcd(import) => Archive::Etcd(import),
+            Opened::Backup(reader) => {
+                let summary =
+                    format::verify(reader).map_err(|error| Error::decoding(name, error))?;
+                Archive::Backup(Box::new(summary))
+            }
+        };
+        let segments = plan.map(|plan| plan.replay(None, &mut |_| {})).transpose()?;
+        Ok(Verified { archive, segments })
+    }
+}
+
+/// Prepares an empty data directory for tables of about `table_bytes`.
+pub fn create_storage(os: &Os, data_dir: &Path, table_bytes: u64) -> io::Result<Storage> {
+    let storage = Storage::open(os, data_dir, table_bytes)?;
+    storage.recover()?;
+    Ok(storage)
+}
+
+/// Loads a [`Source`] into an empty data directory.
+pub struct Loader<'a> {
+    pub os: &'a Os,
+    pub data_dir: &'a Path,
+    /// About the size of a table. The memory for records and values is a few times this.
+    pub table_bytes: u64,
+    pub hash_check: HashCheck,
+    pub progress: &'a mut dyn FnMut(Progress<'_>),
+}
+
+impl Loader<'_> {
+    /// # Errors
+    /// Tables are written before the source is known to be good. The caller must remove them.
+    pub fn load(self, mut source: Source) -> Result<Loaded, Error> {
+        let storage = create_storage(self.os, self.data_dir, self.table_bytes);
+        let storage = storage.map_err(Error::data_dir)?;
+        let name = source.name.clone();
+        let plan = source.plan.take();
+        let mut tables = storage.import();
+        let (archive, mut state) =
+            match source.identify(self.hash_check, &mut tables, self.data_dir)? {
+                Opened::Etcd(import) => {
+                    let state = import.state.clone();
+                    (Archive::Etcd(import), state)
+                }
+                Opened::Backup(reader) => {
+                    let on_header =
+                        |header: &BackupHeader| (self.progress)(Progress::Loading(header));
+                    let imported = format::import(reader, &mut tables, on_header);
+                    let (summary, state) =
+                        imported.map_err(|error| Error::decoding(name, error))?;
+                    (Archive::Backup(Box::new(summary)), state)
+                }
+            };
+        tables.finish(&mut state).map_err(Error::data_dir)?;
+        let mut replayed = None;
+        let mut samples = Vec::new();
+        if let Some(plan) = plan {
+            let replica = Replica { state: &mut state, storage: &storage };
+            replayed = Some(plan.replay(Some(replica), self.progress)?);
+            samples = plan.samples;
+        }
+        Ok(Loaded { archive, replayed, state, storage, samples })
+    }
+}
+
+/// A state whose tables are in the new data directory.
+pub struct Loaded {
+    pub archive: Archive,
+    /// For a generation.
+    pub replayed: Option<Replayed>,
+    pub state: State,
+    storage: Storage,
+    samples: Vec<Sample>,
+}
+
+impl Loaded {
+    /// The last entry of the old cluster that the state has.
+    pub fn last(&self) -> Position {
+        let first = Position { term: Term::new(1), index: Index::default() };
+        self.state.current().applied().unwrap_or(first)
+    }
+
+    /// The index of the restore, if it happens now.
+    pub fn restored_index(&self, now_unix_ms: u64) -> Result<Index, WrongClock> {
+        let last = Sample { index: self.last().index, unix_ms: now_unix_ms };
+        let backup = match &self.archive {
+            Archive::Backup(backup) => Sample {
+                index: Index::new(backup.header.index),
+                unix_ms: backup.header.created_unix_ms,
+            },
+            // A snapshot of etcd has no date.
+            Archive::Etcd(_) => last,
+        };
+        clock::restored_index(backup, &[self.samples.as_slice(), &[last]].concat(), now_unix_ms)
+    }
+
+    /// Adds the record of the restore at `index`, from [`Self::restored_index`], and calls
+    /// [`archive::write_new_cluster`].
+    pub fn write_files(
+        &self,
+        os: &Os,
+        index: Index,
+        target: &RestoreTarget<'_>,
+    ) -> Result<Identity, StartError> {
+        let mut state = self.state.clone();
+        // A term never decreases.
+        let at = Position { term: self.last().term, index };
+        state.start_new_cluster(at, os.clock.wall_unix_ms());
+        archive::write_new_cluster(os, &self.storage, state.current(), target)
+    }
+}

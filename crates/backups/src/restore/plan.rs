@@ -1,0 +1,265 @@
+//! Chooses the generation from which a restore begins.
+
+use bitacora_os::clock::rfc3339;
+use bitacora_types::Index;
+
+use super::clock::Sample;
+use crate::catalog::Reach;
+use crate::format::{GenerationName, parse_hourly_name};
+use crate::{Catalog, Error, Folder, Generation, Object};
+
+/// Where a restore stops.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Target {
+    /// After the last entry that was saved.
+    Latest,
+    /// After this entry.
+    Index(Index),
+    /// Before the first entry that is later than this time.
+    Time { unix_ms: u64 },
+}
+
+impl Target {
+    fn is_before(self, generation: &GenerationName) -> bool {
+        match self {
+            Self::Latest => false,
+            Self::Index(index) => index < generation.index,
+            Self::Time { unix_ms } => unix_ms < generation.created_unix_ms,
+        }
+    }
+}
+
+impl std::fmt::Display for Target {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Latest => f.write_str("the last entry"),
+            Self::Index(index) => write!(f, "index {index}"),
+            Self::Time { unix_ms } => f.write_str(&rfc3339(*unix_ms)),
+        }
+    }
+}
+
+/// A full backup, and the generations whose segments follow it.
+pub(super) struct Plan {
+    pub(super) folder: Folder,
+    pub(super) base: GenerationName,
+    pub(super) full: Object,
+    pub(super) chain: Vec<GenerationName>,
+    pub(super) target: Target,
+    /// Whether a later generation is on another timeline, so that entries may be missing after the
+    /// last segment.
+    pub(super) is_superseded: bool,
+    /// One for each generation in the folder.
+    pub(super) samples: Vec<Sample>,
+}
+
+impl Plan {
+    /// `None` if no generation in the folder was ever complete.
+    pub(super) fn choose(
+        folder: &Folder,
+        catalog: &Catalog,
+        target: Target,
+        report: &dyn Fn(&str),
+    ) -> Result<Option<Self>, Error> {
+        // The newest generation that cannot be used, but has replaced the other timelines.
+        let mut unusable: Option<&GenerationName> = None;
+        for generation in catalog.generations.iter().rev() {
+            let name = &generation.name;
+            if !may_have(folder, catalog, name, target)? {
+                continue;
+            }
+            if let Some(full) = good_full(folder, generation, report)? {
+                let plan = Self::new(folder, catalog, name, full, target);
+                plan.check_timeline(catalog, unusable)?;
+                plan.report_other_cluster(catalog, report)?;
+                plan.check_other_files(catalog, report)?;
+                return Ok(Some(plan));
+            }
+            if target == Target::Latest && unusable.is_none() {
+                let contents = folder.contents(name)?;
+                unusable = (contents.is_verified || contents.is_forked).then_some(name);
+            }
+        }
+        let name = folder.location.to_string();
+        let has_full = catalog.generations.iter().any(|generation| generation.full.is_some());
+        if has_full && target != Target::Latest {
+            let reason =
+                format!("no generation has {target}. `bitacora backup list` shows what they have");
+            return Err(Error::Unsupported { name, reason });
+        }
+        if unusable.is_some() {
+            let reason = "the folder has generations, but no good backup among them".to_owned();
+            return Err(Error::Corrupt { name, reason });
+        }
+        Ok(None)
+    }
+
+    /// For a full backup that the user has named.
+    pub(super) fn of_generation(
+        folder: &Folder,
+        name: &GenerationName,
+        target: Target,
+    ) -> Result<Self, Error> {
+        let described = folder.describe(&name.full());
+        if target.is_before(name) {
+            let reason = format!("this backup is from after {target}");
+            return Err(Error::Unsupported { name: described, reason });
+        }
+        let full = folder.find(&name.full())?.ok_or(Error::Empty { name: described })?;
+        Ok(Self::new(folder, &folder.catalog()?, name, &full, target))
+    }
+
+    fn new(
+        folder: &Folder,
+        catalog: &Catalog,
+        base: &GenerationName,
+        full: &Object,
+        target: Target,
+    ) -> Self {
+        let supersedes = |Generation { name, .. }: &Generation| {
+            name.number > base.number && !name.shares_timeline(base)
+        };
+        let sample = |Generation { name, .. }: &Generation| Sample {
+            index: name.index,
+            unix_ms: name.created_unix_ms,
+        };
+        Self {
+            folder: folder.clone(),
+            base: base.clone(),
+            full: full.clone(),
+            chain: catalog.chain(base).cloned().collect(),
+            target,
+            is_superseded: catalog.generations.iter().any(supersedes),
+            samples: catalog.generations.iter().map(sample).collect(),
+        }
+    }
+
+    /// Refuses to fall back to a timeline that ends earlier, or that was abandoned.
+    fn check_timeline(
+        &self,
+        catalog: &Catalog,
+        unusable: Option<&GenerationName>,
+    ) -> Result<(), Error> {
+        let Some(newer) = unusable.filter(|newer| !newer.shares_timeline(&self.base)) else {
+            return Ok(());
+        };
+        Err(Error::Incomplete {
+            name: self.folder.location.to_string(),
+            reason: format!(
+                "generation {} has no good full backup, and does not continue generation {}",
+                newer.number, self.base.number
+            ),
+            last: reach(&self.folder, catalog, &self.base, None)?.last,
+        })
+    }
+
+    /// A restored cluster has higher indexes than its predecessor. One that has started empty has not.
+    fn report_other_cluster(&self, catalog: &Catalog, report: &dyn Fn(&str)) -> Result<(), Error> {
+        let is_earlier_cluster = |other: &&Generation| {
+            other.name < self.base && other.name.cluster_id != self.base.cluster_id
+        };
+        let Some(other) = catalog.generations.iter().rfind(is_earlier_cluster) else {
+            return Ok(());
+        };
+        let end = self.folder.summarize(other)?.end;
+        if self.base.index <= end {
+            report(&format!(
+                "warning: the cluster of generation {} was not restored from that of generation {}, \
+                 which ends at index {end}. If it has started empty by mistake, restore {} to that index",
+                self.base.number,
+                other.name.number,
+                self.folder.describe(&other.name.full())
+            ));
+        }
+        Ok(())
+    }
+
+    /// Names what the restore ignores. Refuses if 0.2.0 has continued the schedule.
+    fn check_other_files(&self, catalog: &Catalog, report: &dyn Fn(&str)) -> Result<(), Error> {
+        if self.is_superseded {
+            report(&format!(
+                "generation {} is from before a restore, a gap or a rollback of the volumes, so later \
+                 generations may not have its last entries",
+                self.base.number
+            ));
+        }
+        let is_newer = |object: &&Object| {
+            object.modified_unix_ms > self.full.modified_unix_ms && !object.is_incomplete()
+        };
+        for object in catalog.others.objects.iter().filter(is_newer) {
+            let name = self.folder.describe(&object.path);
+            let hourly = parse_hourly_name(object.name(), &self.base.cluster_id);
+            if let Some(index) = hourly.filter(|index| *index > self.base.index)
+                && self.target == Target::Latest
+            {
+                let Reach { last, end } = reach(&self.folder, catalog, &self.base, None)?;
+                if index > end {
+                    let reason = "this backup of 0.2.0 is newer than all segments: name it to \
+                                  restore it"
+                        .to_owned();
+                    return Err(Error::Incomplete { name, reason, last });
+                }
+            }
+            report(&format!("skipping {name}, which belongs to no generation; name it to use it"));
+        }
+        Ok(())
+    }
+}
+
+/// Whether the names of the files leave it possible that a restore from `base` reaches `target`.
+fn may_have(
+    folder: &Folder,
+    catalog: &Catalog,
+    base: &GenerationName,
+    target: Target,
+) -> Result<bool, Error> {
+    if target.is_before(base) {
+        return Ok(false);
+    }
+    let Target::Index(index) = target else { return Ok(true) };
+    Ok(reach(folder, catalog, base, Some(index))?.end >= index)
+}
+
+/// Lists the chain of `base`, but no further than the index `enough`.
+fn reach(
+    folder: &Folder,
+    catalog: &Catalog,
+    base: &GenerationName,
+    enough: Option<Index>,
+) -> Result<Reach, Error> {
+    let mut reach = Reach::new(base);
+    for generation in catalog.chain(base) {
+        if enough.is_some_and(|enough| reach.end >= enough) {
+            break;
+        }
+        reach.extend(&folder.contents(generation)?);
+    }
+    Ok(reach)
+}
+
+/// The full backup of a generation, unless it is missing or damaged.
+fn good_full<'a>(
+    folder: &Folder,
+    generation: &'a Generation,
+    report: &dyn Fn(&str),
+) -> Result<Option<&'a Object>, Error> {
+    let Generation { name, full } = generation;
+    let Some(full) = full else {
+        report(&format!("generation {} has no full backup", name.number));
+        return Ok(None);
+    };
+    let described = folder.describe(&full.path);
+    report(&format!("verifying {described}"));
+    match folder.verify(full) {
+        Ok(backup)
+            if backup.header.cluster_id == name.cluster_id
+                && backup.header.index == name.index.get() =>
+        {
+            return Ok(Some(full));
+        }
+        Ok(_) => report(&format!("skipping {described}: its content does not match its name")),
+        Err(error @ Error::Corrupt { .. }) => report(&format!("skipping {error}")),
+        Err(error) => return Err(error),
+    }
+    Ok(None)
+}

@@ -1,0 +1,234 @@
+//! Applies the segments that follow a full backup.
+
+use std::io;
+use std::ops::ControlFlow;
+
+use bitacora_consensus::archive::decode_entry;
+use bitacora_state::{EntryContent, State};
+use bitacora_storage::Storage;
+use bitacora_types::{Index, Position};
+use bytes::Bytes;
+use itertools::Itertools;
+
+use super::Progress;
+use super::plan::{Plan, Target};
+use crate::Error;
+use crate::catalog::SegmentFile;
+use crate::format::Segment;
+
+/// So many segments are downloaded at a time, or about so many bytes.
+const BATCH_SEGMENTS: usize = 16;
+const BATCH_BYTES: u64 = 4 << 20;
+
+/// What follows the full backup in a restore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Replayed {
+    /// The number of the generation that has the full backup.
+    pub generation: u32,
+    pub segments: u64,
+    pub entries: u64,
+    /// The last entry, which may be that of the full backup.
+    pub last: Index,
+    /// Its time by the leader's clock, if a segment has it.
+    pub last_unix_ms: Option<u64>,
+}
+
+/// A state, and the files to which it flushes.
+pub(super) struct Replica<'a> {
+    pub(super) state: &'a mut State,
+    pub(super) storage: &'a Storage,
+}
+
+impl Replica<'_> {
+    fn apply(&mut self, at: Position, content: EntryContent) -> io::Result<()> {
+        self.state.apply_blocking(at, content).map_err(io::Error::other)?;
+        if self.storage.is_flush_due(self.state.current()) {
+            self.storage.flush(self.state.current())?;
+            self.storage.attach(self.state);
+        }
+        Ok(())
+    }
+}
+
+impl Plan {
+    /// Reads the segments up to the target. Without a replica, it only decodes their entries.
+    pub(super) fn replay(
+        &self,
+        replica: Option<Replica<'_>>,
+        progress: &mut dyn FnMut(Progress<'_>),
+    ) -> Result<Replayed, Error> {
+        let last = self.base.index;
+        let generation = self.base.number;
+        let mut replay = Replay {
+            plan: self,
+            replica,
+            done: Replayed { generation, segments: 0, entries: 0, last, last_unix_ms: None },
+            checked: last,
+            end: last,
+            damage: None,
+        };
+        for generation in &self.chain {
+            if replay.is_at_target() {
+                return Ok(replay.done);
+            }
+            let segments = self.folder.contents(generation)?.segments;
+            if replay.add_generation(&segments, progress)?.is_break() {
+                return Ok(replay.done);
+            }
+        }
+        replay.finish()
+    }
+}
+
+struct Replay<'a, 'b> {
+    plan: &'a Plan,
+    replica: Option<Replica<'b>>,
+    done: Replayed,
+    /// The last entry after which the state has had the expected hash.
+    checked: Index,
+    /// The highest index in the name of a segment.
+    end: Index,
+    /// Why the segment with the next entry cannot be used. Another one may have that entry too.
+    damage: Option<String>,
+}
+
+impl Replay<'_, '_> {
+    fn is_at_target(&self) -> bool {
+        self.plan.target == Target::Index(self.done.last)
+    }
+
+    /// Breaks at the target.
+    fn add_generation(
+        &mut self,
+        segments: &[SegmentFile],
+        progress: &mut dyn FnMut(Progress<'_>),
+    ) -> Result<ControlFlow<()>, Error> {
+        self.end = segments.iter().map(|file| file.name.last).fold(self.end, Index::max);
+        let start = self.done.last;
+        let wanted = segments.iter().filter(|file| file.name.last > start);
+        for batch in batches(wanted) {
+            let objects = batch.iter().map(|file| &file.object).collect_vec();
+            for (file, bytes) in batch.iter().zip(self.plan.folder.read_all(&objects)) {
+                if file.name.first > self.done.last.next() {
+                    return Ok(ControlFlow::Continue(()));
+                }
+                if file.name.last <= self.done.last {
+                    continue;
+                }
+                if self.add_segment(file, &bytes?)?.is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
+                progress(Progress::Replayed(&self.done));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Breaks at the target.
+    fn add_segment(&mut self, file: &SegmentFile, bytes: &[u8]) -> Result<ControlFlow<()>, Error> {
+        let name = self.plan.folder.describe(&file.object.path);
+        let segment = match self.decode(file, &name, bytes) {
+            Err(error @ Error::Corrupt { .. }) => {
+                self.damage = Some(error.to_string());
+                return Ok(ControlFlow::Continue(()));
+            }
+            decoded => decoded?,
+        };
+        self.damage = None;
+        self.done.segments += 1;
+        let known = self.done.last.next().get() - file.name.first.get();
+        for entry in segment.entries.into_iter().skip(usize::try_from(known).unwrap_or(usize::MAX))
+        {
+            if self.is_at_target() || self.add_entry(&name, entry)?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        if let Some(expected) = segment.header.state_hash {
+            self.check_hash(&name, &expected)?;
+        }
+        Ok(if self.is_at_target() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    }
+
+    fn decode(&self, file: &SegmentFile, name: &str, bytes: &[u8]) -> Result<Segment, Error> {
+        let segment =
+            Segment::decode(bytes).map_err(|error| Error::decoding(name.to_owned(), error))?;
+        let header = &segment.header;
+        if header.cluster_id != self.plan.base.cluster_id
+            || header.first_index != file.name.first.get()
+            || header.last_index != file.name.last.get()
+        {
+            let reason = "its content does not match its name".to_owned();
+            return Err(Error::Corrupt { name: name.to_owned(), reason });
+        }
+        Ok(segment)
+    }
+
+    /// Breaks before an entry that is later than the target.
+    fn add_entry(&mut self, name: &str, entry: Bytes) -> Result<ControlFlow<()>, Error> {
+        let index = self.done.last.next();
+        let decoded = decode_entry(entry).and_then(|(at, content)| {
+            if at.index == index { Ok((at, content)) } else { Err(io::Error::other("wrong index")) }
+        });
+        let (at, content) = decoded.map_err(|error| {
+            self.incomplete(format!("{name}: entry {index} is not valid: {error}"), self.done.last)
+        })?;
+        let entry_unix_ms = content.wall_unix_ms();
+        if matches!(self.plan.target, Target::Time { unix_ms } if entry_unix_ms > unix_ms) {
+            return Ok(ControlFlow::Break(()));
+        }
+        if let Some(replica) = &mut self.replica {
+            replica.apply(at, content).map_err(Error::data_dir)?;
+        }
+        self.done.entries += 1;
+        self.done.last = index;
+        self.done.last_unix_ms = Some(entry_unix_ms);
+        Ok(ControlFlow::Continue(()))
+    }
+
+    fn check_hash(&mut self, name: &str, expected: &str) -> Result<(), Error> {
+        let Some(replica) = &self.replica else { return Ok(()) };
+        if replica.state.current().hash().to_string() != expected {
+            let reason = format!("after {name}, the state differs from that of the leader");
+            return Err(self.incomplete(reason, self.checked));
+        }
+        self.checked = self.done.last;
+        Ok(())
+    }
+
+    /// After the last segment.
+    fn finish(self) -> Result<Replayed, Error> {
+        let last = self.done.last;
+        let target = self.plan.target;
+        if self.is_at_target() {
+            return Ok(self.done);
+        }
+        if last < self.end {
+            let missing = || format!("the segment with index {} is missing", last.next());
+            return Err(self.incomplete(self.damage.clone().unwrap_or_else(missing), last));
+        }
+        match target {
+            Target::Latest => Ok(self.done),
+            Target::Time { .. } if !self.plan.is_superseded => Ok(self.done),
+            Target::Index(_) | Target::Time { .. } => {
+                Err(self.incomplete(format!("the segments end before {target}"), last))
+            }
+        }
+    }
+
+    fn incomplete(&self, reason: String, last: Index) -> Error {
+        Error::Incomplete { name: self.plan.folder.location.to_string(), reason, last }
+    }
+}
+
+fn batches<'a>(
+    files: impl Iterator<Item = &'a SegmentFile>,
+) -> impl Iterator<Item = Vec<&'a SegmentFile>> {
+    files.batching(|rest| {
+        let mut bytes = 0;
+        let batch = rest.take(BATCH_SEGMENTS).take_while_inclusive(|file| {
+            bytes += file.object.size_bytes;
+            bytes < BATCH_BYTES
+        });
+        Some(batch.collect_vec()).filter(|batch| !batch.is_empty())
+    })
+}

@@ -1,0 +1,129 @@
+//! What a restore would get from a folder, and where a leader's next segment belongs.
+
+use std::io::BufReader;
+
+use bitacora_types::Index;
+
+use crate::catalog::{Contents, Reach, SegmentFile};
+use crate::format::{Basis, GenerationName, SegmentHeader};
+use crate::{Catalog, Error, Folder, Generation, Object};
+
+pub(super) const DAY_MS: u64 = 86_400_000;
+
+/// The end of the highest generation of this cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Tip {
+    pub(super) generation: GenerationName,
+    pub(super) last: Index,
+}
+
+/// The verified full backup from which a restore would begin.
+#[derive(Debug, Clone)]
+pub(super) struct Base {
+    pub(super) name: GenerationName,
+    pub(super) basis: Basis,
+    pub(super) full_bytes: u64,
+    /// The size of the segments that follow it.
+    pub(super) segment_bytes: u64,
+    pub(super) reach: Reach,
+}
+
+/// The result of listing a folder.
+pub(super) struct Survey {
+    /// The highest generation of any cluster.
+    pub(super) highest: Option<GenerationName>,
+    /// With the segment that ends there.
+    pub(super) tip: Option<(Tip, Object)>,
+    /// `None` if a restore would get nothing of this cluster.
+    pub(super) base: Option<Base>,
+    /// The id of another cluster that has lately written between or after the generations of this one.
+    pub(super) other_writer: Option<String>,
+}
+
+impl Survey {
+    /// Reads listings, and the header of one full backup.
+    pub(super) fn take(folder: &Folder, cluster_id: &str, now_unix_ms: u64) -> Result<Self, Error> {
+        let catalog = folder.catalog()?;
+        let own = own_generations(folder, &catalog, cluster_id)?;
+        // A generation without its empty first segment was never claimed.
+        let tip = own.iter().find_map(|(generation, contents)| {
+            let SegmentFile { name, object } = contents.last_segment()?;
+            Some((Tip { generation: generation.name.clone(), last: name.last }, object.clone()))
+        });
+        Ok(Self {
+            highest: catalog.generations.last().map(|generation| generation.name.clone()),
+            tip,
+            base: find_base(folder, &catalog, &own),
+            other_writer: other_writer(&catalog, cluster_id, now_unix_ms),
+        })
+    }
+}
+
+/// The generations of this cluster, from the highest one down to the first that is complete.
+fn own_generations<'a>(
+    folder: &Folder,
+    catalog: &'a Catalog,
+    cluster_id: &str,
+) -> Result<Vec<(&'a Generation, Contents)>, Error> {
+    let mut own = Vec::new();
+    let newest_first = catalog.generations.iter().rev();
+    for generation in newest_first.filter(|generation| generation.name.cluster_id == cluster_id) {
+        let contents = folder.contents(&generation.name)?;
+        let is_complete = contents.is_verified && generation.full.is_some();
+        own.push((generation, contents));
+        if is_complete {
+            break;
+        }
+    }
+    Ok(own)
+}
+
+/// Follows the choice of a restore, but trusts only a verified full backup.
+fn find_base(folder: &Folder, catalog: &Catalog, own: &[(&Generation, Contents)]) -> Option<Base> {
+    let (Generation { name, full }, _) = own.last().filter(|(_, contents)| contents.is_verified)?;
+    let full = full.as_ref()?;
+    let is_foreign_and_newer = |other: &Generation| {
+        other.name > *name && other.name.cluster_id != name.cluster_id && other.full.is_some()
+    };
+    let replaces_timeline = |(other, contents): &(&Generation, Contents)| {
+        !other.name.shares_timeline(name) && (contents.is_verified || contents.is_forked)
+    };
+    if catalog.generations.iter().any(is_foreign_and_newer) || own.iter().any(replaces_timeline) {
+        return None;
+    }
+    let header = folder.read_header(full).inspect_err(log_unreadable).ok()?;
+    let mut base = Base {
+        name: name.clone(),
+        basis: header.history?.basis,
+        full_bytes: full.size_bytes,
+        segment_bytes: 0,
+        reach: Reach::new(name),
+    };
+    for (_, contents) in own.iter().rev().filter(|(other, _)| other.name.shares_timeline(name)) {
+        base.reach.extend(contents);
+        base.segment_bytes += contents.segment_bytes();
+    }
+    Some(base)
+}
+
+fn other_writer(catalog: &Catalog, cluster_id: &str, now_unix_ms: u64) -> Option<String> {
+    let names = catalog.generations.iter().map(|generation| &generation.name);
+    let mut since_first_own = names.skip_while(|name| name.cluster_id != cluster_id);
+    let other = since_first_own.find(|name| {
+        name.cluster_id != cluster_id && now_unix_ms.abs_diff(name.created_unix_ms) < DAY_MS
+    });
+    other.map(|name| name.cluster_id.clone())
+}
+
+/// `None` if it is unreadable, for example because a lifecycle rule has archived it.
+pub(super) fn read_segment_header(folder: &Folder, object: &Object) -> Option<SegmentHeader> {
+    let header = folder.read(object).and_then(|reader| {
+        let header = SegmentHeader::read(BufReader::new(reader));
+        header.map_err(|error| Error::decoding(folder.describe(&object.path), error))
+    });
+    header.inspect_err(log_unreadable).ok()
+}
+
+fn log_unreadable(error: &Error) {
+    tracing::warn!(event = "backup_unreadable", %error, "a new generation will replace this file");
+}

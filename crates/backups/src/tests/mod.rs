@@ -1,0 +1,242 @@
+//! Tests without a running node. The simulator tests the schedule, and
+//! `tests/e2e/test_object_storage.py` uses an S3 server.
+
+mod files;
+mod generations;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bitacora_config::Location;
+use bitacora_consensus::archive::StateCopy;
+use bitacora_os::Os;
+use bitacora_os::fake::MemDisk;
+use bitacora_state::command::{
+    Annotation, Command, Cutoff, Expiry, Precondition, Proposal, encode_proposal,
+};
+use bitacora_state::{Detail, HistoryItem, Load, RecordScan, Salvage, Salvaged, State, StateView};
+use bitacora_storage::Storage;
+use bitacora_tasks::Tasks;
+use bitacora_types::{ClusterId, Index, Key, Position, Term, Value};
+use bytes::{BufMut, Bytes};
+
+use crate::{
+    Backup, Content, Error, Folder, HashCheck, Loaded, Loader, Source, Target, create_storage,
+};
+
+const TABLE_BYTES: u64 = 4000;
+const TERM: u64 = 3;
+/// 2027-01-01. Each entry is a second later than the one before.
+const START_UNIX_MS: u64 = 1_798_761_600_000;
+
+fn os_with(disk: &MemDisk) -> Os {
+    Os { disk: Arc::new(disk.clone()), ..Os::system() }
+}
+
+fn unix_ms(index: u64) -> u64 {
+    START_UNIX_MS + index * 1000
+}
+
+fn put(key: &str, value: &str) -> Command {
+    Command::Put {
+        key: Key::new(key).unwrap(),
+        value: Value::new(value).unwrap(),
+        precondition: Precondition::None,
+        expiry: Expiry::Never,
+    }
+}
+
+fn delete(key: &str) -> Command {
+    Command::Delete { key: Key::new(key).unwrap(), precondition: Precondition::None }
+}
+
+/// A value that is not in the index.
+fn large(text: &str) -> String {
+    format!("{text:-<400}")
+}
+
+/// A state with tables, and the entries that it has applied.
+struct Cluster {
+    disk: MemDisk,
+    storage: Storage,
+    state: State,
+    /// As the log has them, from index 0 on.
+    entries: Vec<Bytes>,
+    /// The state after each entry.
+    views: Vec<StateView>,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let disk = MemDisk::new();
+        let storage = create_storage(&os_with(&disk), Path::new("/data"), TABLE_BYTES).unwrap();
+        Self { disk, storage, state: State::new(), entries: Vec::new(), views: Vec::new() }
+    }
+
+    /// Large and small values are created, replaced and deleted.
+    fn with_writes(count: u64) -> Self {
+        let mut cluster = Self::new();
+        for number in 0..count {
+            let key = format!("key{}", number % 7);
+            cluster.apply(match number % 5 {
+                0 => delete(&key),
+                1 => put(&key, &number.to_string()),
+                _ => put(&key, &large(&number.to_string())),
+            });
+        }
+        cluster
+    }
+
+    fn apply(&mut self, command: Command) {
+        self.apply_at(unix_ms(self.entries.len() as u64), command);
+    }
+
+    fn apply_at(&mut self, wall_unix_ms: u64, command: Command) {
+        let index = self.entries.len() as u64;
+        let proposal = Proposal {
+            wall_unix_ms,
+            origin: "node1".parse().unwrap(),
+            principal: None,
+            annotation: Annotation::default(),
+            command,
+        };
+        let mut entry = vec![1, 1];
+        entry.put_u64_le(TERM);
+        entry.put_u64_le(index);
+        entry.put_slice(&encode_proposal(&proposal));
+        self.entries.push(entry.into());
+        let at = Position { term: Term::new(TERM), index: Index::new(index) };
+        self.state.apply_blocking(at, Some(proposal)).unwrap();
+        if self.storage.is_flush_due(self.state.current()) {
+            self.storage.flush(self.state.current()).unwrap();
+            self.storage.attach(&mut self.state);
+        }
+        self.views.push(self.state.view().blocking());
+    }
+
+    fn discard_all(&mut self) {
+        let index = self.entries.len() as u64;
+        self.apply(Command::Discard(Cutoff { index: Index::new(index), unix_ms: unix_ms(index) }));
+    }
+
+    fn view(&self, index: u64) -> &StateView {
+        &self.views[usize::try_from(index).unwrap()]
+    }
+
+    fn backup(&self, content: Content) -> Vec<u8> {
+        encode_backup(self.state.view(), content, START_UNIX_MS)
+    }
+}
+
+fn cluster_id() -> ClusterId {
+    ClusterId::from_bytes([0xab; 16])
+}
+
+fn encode_backup(view: StateView, content: Content, created_unix_ms: u64) -> Vec<u8> {
+    let applied = view.applied().unwrap();
+    let copy = StateCopy {
+        cluster: cluster_id(),
+        node: "node1".parse().unwrap(),
+        view,
+        applied,
+        meta: snapshot_meta(applied),
+        members: vec!["node1".parse().unwrap()],
+        history_bytes: 0,
+        is_current: true,
+        staleness: Some(std::time::Duration::from_millis(12)),
+    };
+    let backup = Backup::new(copy, content, created_unix_ms).unwrap();
+    let bytes: Vec<u8> = backup.chunks().flat_map(Result::unwrap).collect();
+    assert!(backup.encoded_len().is_none_or(|length| length == bytes.len() as u64));
+    bytes
+}
+
+/// With the single member `node1`, as `docs/internals/formats.md` specifies it.
+fn snapshot_meta(last: Position) -> Bytes {
+    let mut meta = vec![1];
+    for (term, index) in [(last.term.get(), last.index.get()), (1, 0)] {
+        meta.put_u8(1);
+        meta.put_u64_le(term);
+        meta.put_u64_le(index);
+    }
+    meta.put_u8(1);
+    for _ in ["voters", "nodes"] {
+        meta.put_u16_le(1);
+        meta.put_u64_le(1);
+    }
+    for text in ["node1", "http://127.0.0.1:5000", ""] {
+        meta.put_u16_le(text.len().try_into().unwrap());
+        meta.put_slice(text.as_bytes());
+    }
+    meta.into()
+}
+
+/// A folder on a disk of its own.
+struct Store {
+    disk: MemDisk,
+    folder: Folder,
+    _tasks: Tasks,
+}
+
+impl Store {
+    fn new() -> Self {
+        let disk = MemDisk::new();
+        let tasks = Tasks::new();
+        let location = Location::Local("/backups".into());
+        let folder = Folder::create(&location, &os_with(&disk), &tasks.stop_token(), 0).unwrap();
+        Self { disk, folder, _tasks: tasks }
+    }
+
+    fn with_file(bytes: &[u8]) -> Self {
+        let store = Self::new();
+        store.put("file", bytes);
+        store
+    }
+
+    fn put(&self, path: &str, bytes: &[u8]) {
+        self.folder.put(path, bytes.to_vec().into()).unwrap();
+    }
+
+    fn restore_on(&self, disk: &MemDisk, target: Target) -> Result<Loaded, Error> {
+        let source = Source::open_folder(&self.folder, self.folder.list()?, target, &|_| {})?;
+        let loader = Loader {
+            os: &os_with(disk),
+            data_dir: Path::new("/data"),
+            table_bytes: TABLE_BYTES,
+            hash_check: HashCheck::Required,
+            progress: &mut |_| {},
+        };
+        loader.load(source)
+    }
+
+    fn restore(&self, target: Target) -> Result<Loaded, Error> {
+        self.restore_on(&MemDisk::new(), target)
+    }
+}
+
+/// The records from `start` on, with their values.
+fn records(view: &StateView, start: Index) -> Vec<HistoryItem<Salvaged>> {
+    let view = view.clone().blocking();
+    let mut scan = RecordScan {
+        indexes: start..view.next_index(),
+        is_reverse: false,
+        keys: None,
+        limit: usize::MAX,
+        detail: Detail::Whole,
+    };
+    let mut items = Vec::new();
+    while !scan.indexes.is_empty() {
+        let page = view.records(&scan, |_| true).unwrap();
+        items.extend(page.items.into_iter().map(|item| Salvage(item).load(view.values()).unwrap()));
+        scan.indexes = page.rest;
+    }
+    items
+}
+
+#[track_caller]
+fn assert_same(restored: &Loaded, expected: &StateView) {
+    let view = restored.state.current();
+    assert_eq!((view.applied(), view.hash()), (expected.applied(), expected.hash()));
+    assert_eq!(view.records_start(), expected.records_start());
+    assert_eq!(records(view, view.records_start()), records(expected, expected.records_start()));
+}

@@ -1,4 +1,0 @@
-//! Backups of a node's state, and new clusters from a backup.
-
-pub mod backup;
-pub mod restore;

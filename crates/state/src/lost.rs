@@ -1,0 +1,36 @@
+//! The indexes that a restore has skipped. The lost cluster may have used them, but no record has them
+//! (`docs/adr/0046-continuous-backup.md`).
+
+use std::ops::Range;
+
+use bitacora_types::Index;
+
+use crate::kv::StateView;
+use crate::tables::ReadError;
+
+impl StateView {
+    /// This index, or the entry of the restore that has skipped it.
+    pub(crate) fn skip_lost(&self, index: Index) -> Index {
+        self.lost_range(index).map_or(index, |lost| lost.end)
+    }
+
+    /// The entry before the entry `index`.
+    pub(crate) fn entry_before(&self, index: Index) -> Option<Index> {
+        let previous = index.previous()?;
+        self.lost_range(previous).map_or(Some(previous), |lost| lost.start.previous())
+    }
+
+    /// Refuses a reader that continues at `from`, if it has seen an entry that was lost.
+    pub(crate) fn check_not_lost(&self, from: Index) -> Result<(), ReadError> {
+        match self.lost_range(from) {
+            Some(lost) if from > lost.start => {
+                Err(ReadError::Lost { first: lost.start, restore: lost.end })
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn lost_range(&self, index: Index) -> Option<&Range<Index>> {
+        self.lost.iter().find(|lost| lost.contains(&index))
+    }
+}

@@ -1,0 +1,313 @@
+//! The history in a backup: a series of parts, which `docs/internals/formats.md` specifies.
+//!
+//! An item refers to its large values by id. A value that a key still has is among the keys of the
+//! backup. Any other value precedes the first item that refers to it. So the encoder and the decoder
+//! keep one number for each value that was current at the time of the last item.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use bitacora_types::{Index, IndexEntry, Key, Value, ValueRef};
+use bytes::{Buf, BufMut};
+use itertools::Itertools;
+
+use super::SnapshotError;
+use crate::changes::Sequence;
+use crate::kv::{StateView, with_digest};
+use crate::record::HistoryItem;
+use crate::tables::{Frontier, HistoryStart, ReadError};
+use crate::values::{DiscardValues, ValueSink, reference};
+
+const START: u8 = 1;
+const VALUE: u8 = 2;
+const ITEM: u8 = 3;
+/// A record was unreadable. The history has no gaps, so the earlier items do not count.
+const DAMAGE: u8 = 4;
+
+const INVALID: SnapshotError = SnapshotError::Corrupt("its history is not valid");
+
+/// Stores the history of a state that is imported. All calls block.
+pub trait HistorySink: ValueSink {
+    /// Begins the history. It must be empty.
+    fn start_history(&mut self, start: HistoryStart);
+
+    /// Adds the next item, whose large values this sink has stored.
+    fn add_item(&mut self, item: HistoryItem) -> io::Result<()>;
+
+    /// Removes all items.
+    fn clear_history(&mut self);
+}
+
+impl HistorySink for DiscardValues {
+    fn start_history(&mut self, _: HistoryStart) {}
+
+    fn add_item(&mut self, _: HistoryItem) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn clear_history(&mut self) {}
+}
+
+/// The records of a view from its cutoff on. It keeps only the unflushed ones in memory.
+pub struct History {
+    view: StateView,
+    start: Index,
+    earlier_changes_end: Index,
+}
+
+impl History {
+    pub fn new(view: StateView) -> Self {
+        let start = view.records_start();
+        let earlier_changes_end = view.history_start().min(start);
+        let mut view = view.blocking();
+        view.changes.keep_only_unflushed_items();
+        Self { view, start, earlier_changes_end }
+    }
+
+    /// The index of the oldest record.
+    pub const fn start(&self) -> Index {
+        self.start
+    }
+
+    /// Encodes the history. An unreadable record is no error: the parts say so. Blocks.
+    pub fn parts(&self) -> impl Iterator<Item = Vec<u8>> {
+        let mut encoder = Encoder {
+            view: &self.view,
+            first_wanted: self.start,
+            phase: Phase::First { earlier_changes_end: self.earlier_changes_end },
+            included: BTreeSet::new(),
+        };
+        self.items().flat_map(move |(sequence, item)| encoder.encode(sequence, item))
+    }
+
+    /// An error skips the rest of its table.
+    fn items(&self) -> impl Iterator<Item = (Sequence, Result<Cow<'_, HistoryItem>, ReadError>)> {
+        let tables = self.view.values.tables.as_deref().into_iter();
+        let stored = tables.flat_map(move |tables| {
+            let spans = tables.history().iter().filter(move |span| self.start < span.indexes.end);
+            spans.flat_map(move |span| {
+                let items = tables.items(span.sequences.start).take_while_inclusive(Result::is_ok);
+                span.sequences.clone().zip(items.map_ok(Cow::Owned))
+            })
+        });
+        let first_unflushed = self.view.changes.flushed;
+        let unflushed = self.view.unflushed_items(first_unflushed).map(Cow::Borrowed).map(Ok);
+        stored.chain((first_unflushed..).zip(unflushed))
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Phase {
+    /// No item was encoded yet.
+    First {
+        earlier_changes_end: Index,
+    },
+    Started,
+    /// No item was encoded since an unreadable one.
+    Damaged,
+}
+
+struct Encoder<'a> {
+    view: &'a StateView,
+    first_wanted: Index,
+    phase: Phase,
+    /// The values that were encoded, and that no item has replaced yet.
+    included: BTreeSet<u64>,
+}
+
+impl Encoder<'_> {
+    fn encode(
+        &mut self,
+        sequence: Sequence,
+        item: Result<Cow<'_, HistoryItem>, ReadError>,
+    ) -> Vec<Vec<u8>> {
+        let Ok(item) = item else { return self.damage() };
+        if item.index() < self.first_wanted {
+            return Vec::new();
+        }
+        let Some(mut parts) = self.values(&item) else {
+            self.first_wanted = item.index().next();
+            return self.damage();
+        };
+        match std::mem::replace(&mut self.phase, Phase::Started) {
+            Phase::First { earlier_changes_end } => {
+                parts.push(start_part(sequence, earlier_changes_end));
+            }
+            Phase::Damaged => parts.push(start_part(sequence, item.index())),
+            Phase::Started => {}
+        }
+        let mut part = vec![ITEM];
+        item.encode(&mut part);
+        parts.push(part);
+        parts
+    }
+
+    fn damage(&mut self) -> Vec<Vec<u8>> {
+        self.phase = Phase::Damaged;
+        vec![vec![DAMAGE]]
+    }
+
+    /// The values of an item that the decoder lacks. `None` if the item or a value is damaged.
+    fn values(&mut self, item: &HistoryItem) -> Option<Vec<Vec<u8>>> {
+        item.check().ok()?;
+        let Some(change) = item.as_change() else { return Some(Vec::new()) };
+        let current = self.view.get(&change.key).and_then(IndexEntry::reference);
+        let mut missing = Vec::new();
+        for entry in change.entries() {
+            if let Some(ValueRef { id, .. }) = entry.reference()
+                && current.is_none_or(|current| current.id != id)
+                && !self.included.contains(&id)
+            {
+                missing.push((id, self.view.values().load(&change.key, entry).ok()?));
+            }
+        }
+        self.included.extend(missing.iter().map(|(id, _)| *id));
+        if let Some(replaced) = change.before.as_ref().and_then(IndexEntry::reference) {
+            self.included.remove(&replaced.id);
+        }
+        Some(missing.iter().map(|(id, entry)| value_part(*id, entry.value())).collect())
+    }
+}
+
+fn start_part(sequence: Sequence, earlier_changes_end: Index) -> Vec<u8> {
+    let mut part = vec![START];
+    part.put_u64_le(sequence);
+    part.put_u64_le(earlier_changes_end.get());
+    part
+}
+
+fn value_part(id: u64, value: &Value) -> Vec<u8> {
+    let mut part = vec![VALUE];
+    part.put_u64_le(id);
+    part.put_u8(u8::try_from(value.content_type().len()).unwrap_or(u8::MAX));
+    part.put_slice(value.stored_bytes());
+    part
+}
+
+/// What the history of a backup has.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct HistorySummary {
+    pub records: u64,
+    /// The index of the oldest record.
+    pub first_index: Option<Index>,
+    /// Whether older records are missing, because the node could not read one of them.
+    pub is_damaged: bool,
+}
+
+/// Decodes and checks the parts of a [`History`].
+pub struct HistoryDecoder<'a> {
+    /// The keys of the backup. Without them, references to their values are not checked.
+    keys: Option<&'a StateView>,
+    sink: &'a mut dyn HistorySink,
+    /// Where the history must end.
+    end: Frontier,
+    /// For each id in the backup, the value as the sink has it.
+    values: BTreeMap<u64, ValueRef>,
+    /// Where the next item is. `None` before the start.
+    next: Option<HistoryStart>,
+    summary: HistorySummary,
+}
+
+impl<'a> HistoryDecoder<'a> {
+    /// `keys` is the result of [`super::import`] with the same sink, and `end` its frontier.
+    pub fn new(keys: Option<&'a StateView>, end: Frontier, sink: &'a mut dyn HistorySink) -> Self {
+        let summary = HistorySummary::default();
+        Self { keys, sink, end, values: BTreeMap::new(), next: None, summary }
+    }
+
+    /// # Errors
+    /// [`SnapshotError::Corrupt`], or [`SnapshotError::Store`] if the sink fails.
+    pub fn add(&mut self, part: &[u8]) -> Result<(), SnapshotError> {
+        match part.split_first() {
+            Some((&START, bytes)) if self.next.is_none() => {
+                self.next = Some(decode_start(bytes).ok_or(INVALID)?);
+                Ok(())
+            }
+            Some((&VALUE, bytes)) => self.add_value(bytes),
+            Some((&ITEM, bytes)) => self.add_item(bytes),
+            Some((&DAMAGE, [])) => {
+                self.sink.clear_history();
+                self.next = None;
+                self.summary = HistorySummary { is_damaged: true, ..HistorySummary::default() };
+                Ok(())
+            }
+            _ => Err(INVALID),
+        }
+    }
+
+    /// # Errors
+    /// [`SnapshotError::Corrupt`] if the history does not end where the keys do.
+    pub fn finish(self) -> Result<HistorySummary, SnapshotError> {
+        let is_at_end =
+            |next: HistoryStart| next.sequence == self.end.sequence && next.index == self.end.index;
+        if self.next.is_none_or(is_at_end) { Ok(self.summary) } else { Err(INVALID) }
+    }
+
+    fn add_value(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
+        let (id, value) = decode_value(bytes).ok_or(INVALID)?;
+        let described = reference(0, &value).ok_or(INVALID)?;
+        let stored_id = self.sink.store(&value).map_err(SnapshotError::Store)?;
+        self.values.insert(id, ValueRef { id: stored_id, ..described });
+        Ok(())
+    }
+
+    fn add_item(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
+        let mut item = HistoryItem::decode(bytes).ok_or(INVALID)?;
+        let mut next = self.next.ok_or(INVALID)?;
+        let index = item.index();
+        if index >= self.end.index
+            || index.next() < next.index
+            || next.sequence >= self.end.sequence
+        {
+            return Err(INVALID);
+        }
+        if self.summary.first_index.is_none() {
+            self.summary.first_index = Some(index);
+            next.index = index;
+            self.sink.start_history(next);
+        }
+        self.summary.records += u64::from(index >= next.index);
+        next.skip(&item);
+        self.next = Some(next);
+        if let HistoryItem::Change(change) = &mut item {
+            let replaced = change.before.as_ref().and_then(IndexEntry::reference);
+            for entry in change.before.iter_mut().chain(&mut change.after) {
+                *entry = self.resolve(&change.key, entry).ok_or(INVALID)?;
+            }
+            if let Some(replaced) = replaced {
+                self.values.remove(&replaced.id);
+            }
+        }
+        self.sink.add_item(item).map_err(SnapshotError::Store)
+    }
+
+    /// The same entry, with the id that its value has in the sink.
+    fn resolve(&self, key: &Key, entry: &IndexEntry) -> Option<IndexEntry> {
+        let Some(wanted) = entry.reference() else { return Some(entry.clone()) };
+        let found = match (self.values.get(&wanted.id), self.keys) {
+            (Some(included), _) => *included,
+            (None, Some(keys)) => keys
+                .get(key)
+                .filter(|current| current.metadata() == entry.metadata())?
+                .reference()?,
+            (None, None) => wanted,
+        };
+        let is_same = found == ValueRef { id: found.id, ..wanted };
+        is_same.then(|| with_digest(key, IndexEntry::referring_to(found, entry.metadata())))
+    }
+}
+
+/// The first item has the index.
+fn decode_start(mut bytes: &[u8]) -> Option<HistoryStart> {
+    let sequence = bytes.try_get_u64_le().ok()?;
+    let earlier_changes_end = Index::new(bytes.try_get_u64_le().ok()?);
+    let start = HistoryStart { sequence, index: Index::default(), earlier_changes_end };
+    bytes.is_empty().then_some(start)
+}
+
+fn decode_value(mut bytes: &[u8]) -> Option<(u64, Value)> {
+    let id = bytes.try_get_u64_le().ok()?;
+    let content_type_len = bytes.try_get_u8().ok()?;
+    Some((id, Value::from_stored_bytes(bytes, content_type_len.into()).ok()?))
+}

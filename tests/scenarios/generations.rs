@@ -1,0 +1,177 @@
+//! Continuous backup on real nodes: when a generation begins, and what a restore gets.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use bitacora_backups::{GenerationName, SegmentName};
+
+use crate::fixtures::backup::{EXIT_CORRUPT, wait_until_saved};
+use crate::support;
+use support::cluster::{Cluster, Node};
+use support::http::{get, put};
+use support::{WAIT_TIMEOUT, eventually};
+
+/// One node that restores from its own folder `saved`.
+fn start(interval: &str, kept: &str) -> Cluster {
+    let flags = ["--backup-dir", "saved", "--backup-interval", interval, "--backups-kept", kept];
+    let mut cluster = Cluster::start(1, &flags);
+    cluster.nodes[0].set_flag("--restore-from", "saved");
+    wait_until_saved(&cluster, 0);
+    cluster
+}
+
+fn write(node: &Node, value: &str) -> u64 {
+    node.send(&put("/v1/kv/key", value)).expect_status(200).field("index").as_u64().unwrap()
+}
+
+fn save(cluster: &Cluster, value: &str) -> u64 {
+    let index = write(&cluster.nodes[0], value);
+    wait_until_saved(cluster, index);
+    index
+}
+
+fn lose_disk(node: &mut Node) {
+    if node.is_live() {
+        node.kill();
+    }
+    node.wipe();
+    node.start();
+}
+
+/// Returns the value of the key after the restore.
+fn restore(cluster: &mut Cluster) -> String {
+    lose_disk(&mut cluster.nodes[0]);
+    cluster.wait_until_ready();
+    cluster.nodes[0].send(&get("/v1/kv/key")).text()
+}
+
+fn wait_for_log(node: &Node, text: &str) {
+    eventually(text, WAIT_TIMEOUT, || node.log_text().contains(text).then_some(()));
+}
+
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let mut files: Vec<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    files.sort();
+    files
+}
+
+fn name(file: &Path) -> &str {
+    file.file_name().unwrap().to_str().unwrap()
+}
+
+fn generations(cluster: &Cluster) -> Vec<GenerationName> {
+    let files = files(&cluster.path().join("saved"));
+    files.iter().filter_map(|file| GenerationName::of_full(name(file))).collect()
+}
+
+fn delete_segment(cluster: &Cluster, index: u64) {
+    let folder = cluster.path().join("saved").join(generations(cluster).pop().unwrap().folder());
+    let has_index = |file: &&PathBuf| {
+        SegmentName::parse(name(file))
+            .is_some_and(|it| (it.first.get()..=it.last.get()).contains(&index))
+    };
+    fs::remove_file(files(&folder).iter().find(has_index).unwrap()).unwrap();
+}
+
+#[test]
+fn a_leader_that_stops_saves_its_last_writes() {
+    let mut cluster = start("1h", "2");
+    write(&cluster.nodes[0], "last");
+    assert_eq!(cluster.nodes[0].stop(), 0);
+    assert_eq!(restore(&mut cluster), "last");
+}
+
+#[test]
+fn a_restart_continues_the_generation_and_a_discard_replaces_it() {
+    let mut cluster = start("1s", "1");
+    let secret = save(&cluster, "secret");
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start();
+    cluster.wait_until_ready();
+    let replaced = save(&cluster, "public");
+    assert_eq!(generations(&cluster).len(), 1);
+    assert!(generations(&cluster)[0].index.get() < secret);
+
+    cluster.nodes[0].shell(&format!("bitacora discard --until {replaced}"), 0);
+    wait_for_log(&cluster.nodes[0], "deleted old backups");
+    assert_eq!(files(&cluster.path().join("saved")).len(), 2, "a full backup and its folder");
+    assert_eq!(restore(&mut cluster), "public");
+    cluster.nodes[0].send(&get(format!("/v1/kv/key?at={secret}"))).expect_status(410);
+}
+
+#[test]
+fn a_leader_replaces_a_generation_that_lacks_a_segment() {
+    let mut cluster = start("1s", "2");
+    let missing = save(&cluster, "first");
+    save(&cluster, "second");
+    cluster.nodes[0].kill();
+    delete_segment(&cluster, missing);
+    cluster.nodes[0].start();
+    cluster.wait_until_ready();
+    save(&cluster, "third");
+    assert_eq!(generations(&cluster).len(), 2);
+    assert_eq!(restore(&mut cluster), "third");
+}
+
+#[test]
+fn a_loss_must_be_accepted_and_that_applies_to_no_later_restore() {
+    let mut cluster = start("1s", "2");
+    let kept = save(&cluster, "kept");
+    let missing = save(&cluster, "missing");
+    let end = save(&cluster, "after the gap");
+    cluster.nodes[0].kill();
+    delete_segment(&cluster, missing);
+    let node = &mut cluster.nodes[0];
+    let (_, error) = node.shell("bitacora restore saved --data-dir other", EXIT_CORRUPT);
+    assert!(error.contains(&format!("--to {kept}")), "{error}");
+    node.shell(&format!("bitacora restore saved --data-dir other --to {kept}"), 0);
+
+    lose_disk(node);
+    wait_for_log(node, &format!("set restore_to to {kept}:{end}"));
+    for wrong in [format!("{kept}:{missing}"), "0:0".to_owned()] {
+        node.set_flag("--restore-to", &wrong);
+        lose_disk(node);
+        wait_for_log(node, &format!("is {wrong}, but the backups end at index {end}"));
+    }
+    node.set_flag("--restore-to", &format!("{kept}:{end}"));
+    assert_eq!(restore(&mut cluster), "kept");
+
+    save(&cluster, "later");
+    assert_eq!(restore(&mut cluster), "later");
+    wait_for_log(&cluster.nodes[0], "was for an earlier cluster");
+}
+
+#[test]
+fn after_a_rollback_of_all_volumes_a_restore_gets_the_current_data() {
+    let mut cluster = start("1s", "5");
+    let copy = |node: &Node, from: &Path, to: &Path| {
+        node.shell(&format!("rm -rf '{1}' && cp -a '{0}' '{1}'", from.display(), to.display()), 0);
+    };
+    let snapshot = cluster.path().join("snapshot");
+    let data_dir = cluster.nodes[0].data_dir.clone();
+    cluster.nodes[0].kill();
+    copy(&cluster.nodes[0], &data_dir, &snapshot);
+    cluster.nodes[0].start();
+    cluster.wait_until_ready();
+    for _ in 0..20 {
+        write(&cluster.nodes[0], "abandoned");
+    }
+    save(&cluster, "abandoned");
+    cluster.nodes[0].kill();
+    copy(&cluster.nodes[0], &snapshot, &data_dir);
+    cluster.nodes[0].start();
+    cluster.wait_until_ready();
+    save(&cluster, "current");
+    assert_eq!(restore(&mut cluster), "current");
+}
+
+#[test]
+fn only_an_administrator_downloads_the_history() {
+    let cluster = Cluster::start_secured(1, &[], &support::secret::new());
+    let node = &cluster.nodes[0];
+    let (summary, notice) = node.shell("bitacora backup admin", 0);
+    assert!(summary.contains("records, from index 0") && notice.is_empty(), "{summary}{notice}");
+    let reader = "BITACORA_TOKEN=$(bitacora token create job --read '') bitacora backup reader";
+    let (summary, notice) = node.shell(reader, 0);
+    assert!(summary.contains("history    none") && notice.contains("admin"), "{summary}{notice}");
+}

@@ -1,0 +1,221 @@
+//! Checks continuous backup: a restore at any moment gives the state and the records of a committed
+//! index, which is at least the highest one that a leader has reported as saved.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bitacora_backups::{Archive, Error, Folder, HashCheck, Loaded, Loader, Source, Target};
+use bitacora_config::Location;
+use bitacora_consensus::Consensus;
+use bitacora_consensus::archive::trusted_hash;
+use bitacora_os::Os;
+use bitacora_os::disk::Disk;
+use bitacora_os::fake::MemDisk;
+use bitacora_os::random::Random;
+use bitacora_state::{HistoryItem, StateHash};
+use bitacora_tasks::Tasks;
+use bitacora_types::{Index, IndexEntry};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use tokio::time::Instant;
+
+use crate::backup_store::{BackupStore, FOLDER, MountedDisk};
+use crate::gray_failures::{Checked, ensure};
+use crate::history::read_records;
+use crate::run::Simulation;
+
+/// The pause between full backups grows with the time for which they were repeated.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(15);
+
+/// What the nodes have committed and reported.
+pub struct BackupChecker {
+    pub store: BackupStore,
+    random: StdRng,
+    hashes: BTreeMap<Index, StateHash>,
+    records: BTreeMap<Index, Vec<HistoryItem>>,
+    saved: Option<Index>,
+    /// The full backups at the last restore.
+    full_backups: Vec<String>,
+    next_restore: Instant,
+    /// `None` after the faults.
+    next_fault: Option<Instant>,
+}
+
+impl BackupChecker {
+    pub fn new(seed: u64) -> Self {
+        Self {
+            store: BackupStore::new(seed),
+            random: StdRng::seed_from_u64(seed),
+            hashes: BTreeMap::new(),
+            records: BTreeMap::new(),
+            saved: None,
+            full_backups: Vec::new(),
+            next_restore: Instant::now(),
+            next_fault: Some(Instant::now()),
+        }
+    }
+
+    pub fn heal(&mut self) {
+        self.next_fault = None;
+        self.store.set_errors(0);
+    }
+
+    fn after_seconds(&mut self, max: u64) -> Instant {
+        Instant::now() + Duration::from_millis(self.random.random_range(0..max * 1000))
+    }
+
+    fn observe(&mut self, consensus: &Consensus) {
+        let view = consensus.raft.view();
+        let next = self.hashes.last_key_value().map_or(Index::default(), |(last, _)| last.next());
+        for index in (next.get()..view.next_index().get()).map(Index::new) {
+            self.hashes.extend(trusted_hash(&consensus.raft, index).map(|hash| (index, hash)));
+        }
+        let next = self.records.last_key_value().map_or(Index::default(), |(last, _)| last.next());
+        // A record that has left the memory stays unknown.
+        let items =
+            view.recent_items(next, 0).or_else(|| view.recent_items(view.applied()?.index, 0));
+        for item in items.into_iter().flatten().filter(|item| item.index() >= next) {
+            self.records.entry(item.index()).or_default().push(without_value_ids(item.clone()));
+        }
+    }
+
+    fn restore(&self, os: &Os, target: Target) -> Result<Loaded, Error> {
+        let disk = MountedDisk { local: MemDisk::new(), store: self.store.reliable() };
+        let os = Os { disk: Arc::new(disk), ..os.clone() };
+        let tasks = Tasks::new();
+        let folder = Folder::open(&Location::Local(FOLDER.into()), &os, &tasks.stop_token())?;
+        let source = Source::open_folder(&folder, folder.list()?, target, &|_| {})?;
+        let loader = Loader {
+            os: &os,
+            data_dir: Path::new("/data"),
+            table_bytes: 50_000,
+            hash_check: HashCheck::Required,
+            progress: &mut |_| {},
+        };
+        loader.load(source)
+    }
+
+    /// Returns whether the nodes were seen at the index of the restore.
+    fn compare(&self, restored: &Loaded) -> Result<bool, String> {
+        let view = restored.state.view().blocking();
+        let last = restored.last().index;
+        let hash = self.hashes.get(&last);
+        ensure(hash.is_none_or(|hash| *hash == view.hash()), &format!("another state at {last}"))?;
+        let Archive::Backup(backup) = &restored.archive else { unreachable!() };
+        let start = view.records_start();
+        let is_complete = start == view.cutoff().index || backup.history.unwrap().is_damaged;
+        ensure(is_complete, &format!("the records before {start} are missing"))?;
+        let (items, _) = read_records(&view, start).map_err(|error| error.to_string())?;
+        let items: Vec<_> = items.into_iter().map(without_value_ids).collect();
+        let records: Vec<_> = items.chunk_by(|one, next| one.index() == next.index()).collect();
+        ensure(records.len() as u64 == last.next().get() - start.get(), "a record is missing")?;
+        for record in records {
+            let expected = self.records.get(&record[0].index());
+            if expected.is_some_and(|expected| expected != record) {
+                return Err(format!("the record is {record:?}, and not {expected:?}"));
+            }
+        }
+        Ok(hash.is_some())
+    }
+}
+
+/// A restore gives large values other ids.
+fn without_value_ids(mut item: HistoryItem) -> HistoryItem {
+    if let HistoryItem::Change(change) = &mut item {
+        for entry in change.before.iter_mut().chain(&mut change.after) {
+            if let Some(mut value) = entry.reference() {
+                value.id = 0;
+                *entry = IndexEntry::referring_to(value, entry.metadata());
+            }
+        }
+    }
+    item
+}
+
+impl Simulation {
+    /// Runs with each tick.
+    pub fn check_backups(&mut self) {
+        if !self.plan.has_backups {
+            return;
+        }
+        for at in 0..self.hosts.len() {
+            if let Some(consensus) = self.consensus(at) {
+                self.backups.observe(&consensus);
+            }
+            self.backups.saved = self.backups.saved.max(self.reported_as_saved(at));
+        }
+        for _ in 0..self.backups.store.deliver_late_files() {
+            self.net.count("backup_files_late");
+        }
+        let backups = &mut self.backups;
+        if backups.next_fault.is_some_and(|next| Instant::now() >= next) {
+            backups
+                .store
+                .set_errors(*[0, 0, 0, 20, 100, 1000].choose(&mut backups.random).unwrap());
+            backups.next_fault = Some(backups.after_seconds(15));
+        }
+        // A full backup that appears or disappears changes the choice of a restore.
+        let full_backups = backups.store.disk.list(Path::new(FOLDER)).unwrap();
+        if full_backups != backups.full_backups || Instant::now() >= backups.next_restore {
+            backups.full_backups = full_backups;
+            backups.next_restore = backups.after_seconds(30);
+            self.restore_and_report();
+        }
+    }
+
+    fn reported_as_saved(&self, at: usize) -> Option<Index> {
+        let store = self.hosts[at].process.as_ref()?.internals.lock().unwrap().store.clone();
+        store?.backup_status()?.saved
+    }
+
+    fn restore_and_report(&mut self) {
+        if let Err(message) = self.restore_now() {
+            self.report_violation(format!(
+                "a restore of the scheduled backups is wrong: {message}"
+            ));
+        }
+    }
+
+    fn restore_now(&mut self) -> Checked {
+        let disk = Arc::new(MemDisk::new());
+        let os = Os { clock: self.hosts[0].clock(), disk, random: Random::from_seed(0) };
+        let saved = self.backups.saved;
+        let restored = match self.backups.restore(&os, Target::Latest) {
+            Err(Error::Empty { .. } | Error::Corrupt { .. }) if saved.is_none() => return Ok(()),
+            restored => restored.map_err(|error| format!("{error}; saved is {saved:?}"))?,
+        };
+        let last = restored.last().index;
+        ensure(Some(last) >= saved, &format!("it ends at {last}, but {saved:?} was saved"))?;
+        ensure(last.get() <= self.checks.applied(), &format!("{last} is not committed"))?;
+        if self.backups.compare(&restored)? {
+            self.net.count("backups_restored");
+        }
+        let replayed = restored.replayed.unwrap();
+        if replayed.entries > 1 && self.backups.random.random_range(0..4) == 0 {
+            let index =
+                Index::new(last.get() - self.backups.random.random_range(1..replayed.entries));
+            let earlier = self.backups.restore(&os, Target::Index(index));
+            let earlier = earlier.map_err(|error| format!("to {index}: {error}"))?;
+            ensure(earlier.last().index == index, &format!("it does not stop at {index}"))?;
+            self.backups.compare(&earlier)?;
+            self.net.count("backups_restored_to_an_index");
+        }
+        Ok(())
+    }
+
+    /// After the faults, all entries are saved.
+    pub async fn check_backups_catch_up(&mut self) {
+        if !self.plan.has_backups {
+            return;
+        }
+        let applied = Some(Index::new(self.checks.applied()));
+        if !self.wait_until(CATCH_UP_TIMEOUT, |run| run.backups.saved >= applied).await {
+            let saved = self.backups.saved;
+            self.report_violation(format!("the backups stay at {saved:?}, before {applied:?}"));
+        }
+        self.restore_and_report();
+    }
+}
