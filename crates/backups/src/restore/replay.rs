@@ -66,14 +66,15 @@ impl Plan {
             checked: last,
             end: last,
             damage: None,
+            mismatch: None,
         };
         for generation in &self.chain {
             if replay.is_at_target() {
-                return Ok(replay.done);
+                return replay.result();
             }
             let segments = self.folder.contents(generation)?.segments;
             if replay.add_generation(&segments, progress)?.is_break() {
-                return Ok(replay.done);
+                return replay.result();
             }
         }
         replay.finish()
@@ -90,6 +91,9 @@ struct Replay<'a, 'b> {
     end: Index,
     /// Why the segment with the next entry cannot be used. Another one may have that entry too.
     damage: Option<String>,
+    /// The first segment after `checked` with another hash than the state. A later segment with the
+    /// right hash shows that the fault was in the memory of that segment's leader.
+    mismatch: Option<String>,
 }
 
 impl Replay<'_, '_> {
@@ -144,7 +148,7 @@ impl Replay<'_, '_> {
             }
         }
         if let Some(expected) = segment.header.state_hash {
-            self.check_hash(&name, &expected)?;
+            self.check_hash(&name, &expected);
         }
         Ok(if self.is_at_target() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     }
@@ -169,9 +173,13 @@ impl Replay<'_, '_> {
         let decoded = decode_entry(entry).and_then(|(at, content)| {
             if at.index == index { Ok((at, content)) } else { Err(io::Error::other("wrong index")) }
         });
-        let (at, content) = decoded.map_err(|error| {
-            self.incomplete(format!("{name}: entry {index} is not valid: {error}"), self.done.last)
-        })?;
+        let (at, content) = match decoded {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                let reason = format!("{name}: entry {index} is not valid: {error}");
+                return Err(self.incomplete(reason, self.result()?.last));
+            }
+        };
         let entry_unix_ms = content.wall_unix_ms();
         if matches!(self.plan.target, Target::Time { unix_ms } if entry_unix_ms > unix_ms) {
             return Ok(ControlFlow::Break(()));
@@ -185,19 +193,26 @@ impl Replay<'_, '_> {
         Ok(ControlFlow::Continue(()))
     }
 
-    fn check_hash(&mut self, name: &str, expected: &str) -> Result<(), Error> {
-        let Some(replica) = &self.replica else { return Ok(()) };
-        if replica.state.current().hash().to_string() != expected {
-            let reason = format!("after {name}, the state differs from that of the leader");
-            return Err(self.incomplete(reason, self.checked));
+    fn check_hash(&mut self, name: &str, expected: &str) {
+        let Some(replica) = &self.replica else { return };
+        if replica.state.current().hash().to_string() == expected {
+            self.checked = self.done.last;
+            self.mismatch = None;
+        } else if self.mismatch.is_none() {
+            self.mismatch = Some(name.to_owned());
         }
-        self.checked = self.done.last;
-        Ok(())
+    }
+
+    /// What was replayed, unless the last hash was wrong.
+    fn result(&self) -> Result<Replayed, Error> {
+        let Some(name) = &self.mismatch else { return Ok(self.done) };
+        let reason = format!("after {name}, the state differs from that of the leader");
+        Err(self.incomplete(reason, self.checked))
     }
 
     /// After the last segment.
     fn finish(self) -> Result<Replayed, Error> {
-        let last = self.done.last;
+        let last = self.result()?.last;
         let target = self.plan.target;
         if self.is_at_target() {
             return Ok(self.done);

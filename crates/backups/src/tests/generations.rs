@@ -139,6 +139,20 @@ fn entries_that_give_another_state_fail_the_restore() {
 }
 
 #[test]
+fn a_wrong_hash_of_one_leader_does_not_hide_the_segments_of_the_next() {
+    let cluster = Cluster::with_writes(40);
+    let mut faulty = Cluster::with_writes(40);
+    faulty.views.swap(20, 21);
+    let store = Store::new();
+    let name = store.generation(&cluster, 1, 1, 10);
+    store.segment(&faulty, &name, 11..=20);
+    assert_eq!(store.last_reachable(Target::Latest), 10);
+    store.segment(&cluster, &name, 21..=30);
+    assert_same(&store.restore(Target::Latest).unwrap(), cluster.view(30));
+    assert_eq!(store.last_reachable(index(25)), 10, "no hash confirms this index");
+}
+
+#[test]
 fn a_lease_that_has_long_expired_ends_only_by_an_entry() {
     let mut cluster = Cluster::with_writes(2);
     let Command::Put { key, value, precondition, .. } = put("session", "open") else { panic!() };
