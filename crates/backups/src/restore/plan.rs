@@ -63,6 +63,8 @@ impl Plan {
     ) -> Result<Option<Self>, Error> {
         // The newest generation that cannot be used, but has replaced the other timelines.
         let mut unusable: Option<&GenerationName> = None;
+        // The newest generation that cannot be used, but contradicts the other timelines.
+        let mut fork: Option<&GenerationName> = None;
         for generation in catalog.generations.iter().rev() {
             let name = &generation.name;
             if !may_have(folder, catalog, name, target)? {
@@ -70,14 +72,18 @@ impl Plan {
             }
             if let Some(full) = good_full(folder, generation, report)? {
                 let plan = Self::new(folder, catalog, name, full, target);
+                plan.check_fork(fork)?;
                 plan.check_timeline(catalog, unusable)?;
                 plan.report_other_cluster(catalog, report)?;
                 plan.check_other_files(catalog, report)?;
                 return Ok(Some(plan));
             }
-            if target == Target::Latest && unusable.is_none() {
-                let contents = folder.contents(name)?;
-                unusable = (contents.is_verified || contents.is_forked).then_some(name);
+            let contents = folder.contents(name)?;
+            if contents.is_forked {
+                fork.get_or_insert(name);
+            }
+            if target == Target::Latest && (contents.is_verified || contents.is_forked) {
+                unusable.get_or_insert(name);
             }
         }
         let name = folder.location.to_string();
@@ -134,7 +140,23 @@ impl Plan {
         }
     }
 
-    /// Refuses to fall back to a timeline that ends earlier, or that was abandoned.
+    /// Refuses to fall back to a timeline that was abandoned. No target accepts that, because the
+    /// same indexes have other entries there.
+    fn check_fork(&self, fork: Option<&GenerationName>) -> Result<(), Error> {
+        let Some(fork) = fork.filter(|fork| !fork.shares_timeline(&self.base)) else {
+            return Ok(());
+        };
+        let reason = format!(
+            "generation {} has no good full backup, and has replaced generation {} after a \
+             rollback of the volumes. To restore the abandoned data, name {}",
+            fork.number,
+            self.base.number,
+            self.folder.describe(&self.full.path)
+        );
+        Err(Error::Corrupt { name: self.folder.location.to_string(), reason })
+    }
+
+    /// Refuses to fall back to a timeline that ends earlier.
     fn check_timeline(
         &self,
         catalog: &Catalog,

@@ -201,8 +201,11 @@ fn the_number_decides_after_a_rollback_of_all_volumes() {
     let second = store.claim(&current, 2, 2, 12);
     assert_eq!(store.restore(Target::Latest).unwrap().last().index.get(), 39, "as after a gap");
     store.folder.put_marker(&second, Marker::Forked).unwrap();
-    assert_eq!(store.last_reachable(Target::Latest), 39);
-    assert_eq!(store.last_reachable(Target::Time { unix_ms: unix_ms(99) }), 39);
+    for target in [Target::Latest, index(12), Target::Time { unix_ms: unix_ms(99) }] {
+        let error = store.restore(target).map(|loaded| loaded.last()).unwrap_err();
+        assert!(matches!(error, Error::Corrupt { .. }), "{error}");
+        assert!(error.to_string().contains(&first.full()), "{error}");
+    }
     store.full(&current, &second);
     assert_same(&store.restore(Target::Latest).unwrap(), current.view(12));
     assert_same(&store.restore(index(39)).unwrap(), abandoned.view(39));
