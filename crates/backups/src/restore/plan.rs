@@ -147,11 +147,11 @@ impl Plan {
             return Ok(());
         };
         let reason = format!(
-            "generation {} has no good full backup, and has replaced generation {} after a \
-             rollback of the volumes. To restore the abandoned data, name {}",
-            fork.number,
+            "generation {} was abandoned at a rollback of the volumes (name {} to restore it \
+             anyway), and generation {} has no good full backup",
             self.base.number,
-            self.folder.describe(&self.full.path)
+            self.folder.describe(&self.full.path),
+            fork.number
         );
         Err(Error::Corrupt { name: self.folder.location.to_string(), reason })
     }
