@@ -218,7 +218,9 @@ fn print_result(
     identity: &Identity,
     index: Index,
 ) {
-    let (dir, name, url) = (args.data_dir.display(), &args.node_id, &args.advertise);
+    let dir = args.data_dir.display();
+    let name = &args.node_id;
+    let url = &args.advertise;
     let keys = view.len();
     let last = loaded.last().index.get();
     let (origin, fields) = describe_origin(loaded);

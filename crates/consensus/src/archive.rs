@@ -151,7 +151,11 @@ pub fn has_entries_after(raft: &Raft, index: Index, bytes: u64) -> bool {
 
 /// The hash of the state after the entry `index`, if that is recent and the state is not suspect.
 pub fn trusted_hash(raft: &Raft, index: Index) -> Option<StateHash> {
-    raft.hash_at(index).filter(|_| !raft.divergence().is_suspect())
+    let hash = raft.hash_at(index)?;
+    if raft.divergence().is_suspect() {
+        return None;
+    }
+    Some(hash)
 }
 
 /// The only node of a restored cluster.

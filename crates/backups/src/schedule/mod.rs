@@ -200,7 +200,7 @@ impl Schedule {
         // The time of the oldest unsaved entry. Finding it may read a table.
         let mut known: Option<(Saved, u64)> = None;
         while stop.sleep(LAG_INTERVAL).await {
-            let saved = lock(&self.0.shared).saved.filter(|_| self.leads());
+            let saved = if self.leads() { lock(&self.0.shared).saved } else { None };
             if known.map(|(saved, _)| saved) != saved {
                 known = None;
             }

@@ -61,7 +61,9 @@ pub(crate) fn prune(folder: &Folder, verified: &GenerationName, kept: usize) -> 
         *has_kept_base = is_kept.get(name).copied().unwrap_or(*has_kept_base);
         if !*has_kept_base {
             result = result.and(delete_generation(folder, name));
-        } else if let Some(unverified) = full.as_ref().filter(|_| !is_kept.contains_key(name)) {
+        } else if !is_kept.contains_key(name)
+            && let Some(unverified) = full
+        {
             result = result.and(folder.delete(&[&unverified.path]));
         }
     }

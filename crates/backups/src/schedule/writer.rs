@@ -102,7 +102,10 @@ impl Writer {
             Some((tip, _)) if Some(&tip) == known => Continuity::Proved(tip),
             Some((tip, segment)) => prove(&folder, &raft, tip, &segment),
         };
-        let base = survey.base.filter(|_| continuity != Continuity::Forked);
+        let base = match continuity {
+            Continuity::Proved(_) | Continuity::Unknown => survey.base,
+            Continuity::Forked => None,
+        };
         Self { folder, raft, cluster_id, highest: survey.highest, continuity, base }
     }
 
