@@ -64,13 +64,13 @@ fn generations(cluster: &Cluster) -> Vec<GenerationName> {
     files.iter().filter_map(|file| GenerationName::of_full(name(file))).collect()
 }
 
-fn delete_segment(cluster: &Cluster, index: u64) {
+fn segment_with(cluster: &Cluster, index: u64) -> PathBuf {
     let folder = cluster.path().join("saved").join(generations(cluster).pop().unwrap().folder());
-    let has_index = |file: &&PathBuf| {
+    let has_index = |file: &PathBuf| {
         SegmentName::parse(name(file))
             .is_some_and(|it| (it.first.get()..=it.last.get()).contains(&index))
     };
-    fs::remove_file(files(&folder).iter().find(has_index).unwrap()).unwrap();
+    files(&folder).into_iter().find(has_index).unwrap()
 }
 
 #[test]
@@ -105,12 +105,33 @@ fn a_leader_replaces_a_generation_that_lacks_a_segment() {
     let missing = save(&cluster, "first");
     save(&cluster, "second");
     cluster.nodes[0].kill();
-    delete_segment(&cluster, missing);
+    fs::remove_file(segment_with(&cluster, missing)).unwrap();
     cluster.nodes[0].start();
     cluster.wait_until_ready();
     save(&cluster, "third");
     assert_eq!(generations(&cluster).len(), 2);
     assert_eq!(restore(&mut cluster), "third");
+}
+
+#[test]
+fn a_damaged_last_segment_is_not_reported_as_saved() {
+    let mut cluster = start("1s", "2");
+    let damaged = save(&cluster, "first");
+    cluster.nodes[0].kill();
+    fs::write(segment_with(&cluster, damaged), "damaged").unwrap();
+    let node = &mut cluster.nodes[0];
+    // Leaves no room for the generation that would replace it.
+    node.set_flag("--disk-reserve-bytes", "1000000GiB");
+    node.start();
+    wait_for_log(node, "a new generation begins, because the log does not continue");
+    assert_eq!(node.send(&get("/v1/node")).field("backup_index").as_u64(), None);
+
+    node.kill();
+    node.set_flag("--disk-reserve-bytes", "64MiB");
+    node.start();
+    cluster.wait_until_ready();
+    save(&cluster, "second");
+    assert_eq!(restore(&mut cluster), "second");
 }
 
 #[test]
@@ -120,7 +141,7 @@ fn a_loss_must_be_accepted_and_that_applies_to_no_later_restore() {
     let missing = save(&cluster, "missing");
     let end = save(&cluster, "after the gap");
     cluster.nodes[0].kill();
-    delete_segment(&cluster, missing);
+    fs::remove_file(segment_with(&cluster, missing)).unwrap();
     let node = &mut cluster.nodes[0];
     let (_, error) = node.shell("bitacora restore saved --data-dir other", EXIT_CORRUPT);
     assert!(error.contains(&format!("--to {kept}")), "{error}");

@@ -115,7 +115,8 @@ fn other_writer(catalog: &Catalog, cluster_id: &str, now_unix_ms: u64) -> Option
     other.map(|name| name.cluster_id.clone())
 }
 
-/// `None` if it is unreadable, for example because a lifecycle rule has archived it.
+/// `None` if it is unreadable, for example because a lifecycle rule has archived it. The client of a
+/// bucket has retried already, and a permanent error must not stop the backups.
 pub(super) fn read_segment_header(folder: &Folder, object: &Object) -> Option<SegmentHeader> {
     let header = folder.read(object).and_then(|reader| {
         let header = SegmentHeader::read(BufReader::new(reader));

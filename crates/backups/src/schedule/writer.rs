@@ -35,6 +35,8 @@ enum Continuity {
     Proved(Tip),
     /// There are none, or the log or the folder lacks what would show it.
     Unknown,
+    /// The last one is unreadable or has a wrong state hash, so a restore would fail.
+    Damaged,
     /// The cluster has other entries.
     Forked,
 }
@@ -104,7 +106,7 @@ impl Writer {
         };
         let base = match continuity {
             Continuity::Proved(_) | Continuity::Unknown => survey.base,
-            Continuity::Forked => None,
+            Continuity::Damaged | Continuity::Forked => None,
         };
         Self { folder, raft, cluster_id, highest: survey.highest, continuity, base }
     }
@@ -112,7 +114,7 @@ impl Writer {
     pub(super) const fn tip(&self) -> Option<&Tip> {
         match &self.continuity {
             Continuity::Proved(tip) => Some(tip),
-            Continuity::Unknown | Continuity::Forked => None,
+            Continuity::Unknown | Continuity::Damaged | Continuity::Forked => None,
         }
     }
 
@@ -262,7 +264,7 @@ fn prove(folder: &Folder, raft: &Raft, tip: Tip, segment: &Object) -> Continuity
     if tip.last >= raft.view().next_index() {
         return Continuity::Forked;
     }
-    let Some(header) = read_segment_header(folder, segment) else { return Continuity::Unknown };
+    let Some(header) = read_segment_header(folder, segment) else { return Continuity::Damaged };
     let (Some(digest), Ok(entry)) = (header.last_entry_digest, read_entry(raft, tip.last)) else {
         return Continuity::Unknown;
     };
@@ -271,7 +273,7 @@ fn prove(folder: &Folder, raft: &Raft, tip: Tip, segment: &Object) -> Continuity
     }
     // A leader with faulty memory has written a hash that no restore would reach.
     match (header.state_hash, trusted_hash(raft, tip.last)) {
-        (Some(saved), Some(own)) if saved != own.to_string() => Continuity::Unknown,
+        (Some(saved), Some(own)) if saved != own.to_string() => Continuity::Damaged,
         _ => Continuity::Proved(tip),
     }
 }
