@@ -218,10 +218,16 @@ impl RestoreFrom<'_> {
 
 /// Whether `point` fits a cluster in the folder, and a later one has written a full backup since.
 fn is_of_earlier_cluster(point: RestorePoint, catalog: &Catalog) -> bool {
-    let generations = catalog.generations.iter();
-    let Some(newest) = generations.clone().rfind(|it| it.full.is_some()) else { return false };
-    let mut earlier = generations.filter(|it| it.name.index.get() <= point.end).peekable();
-    earlier.peek().is_some() && earlier.all(|it| it.name.cluster_id != newest.name.cluster_id)
+    let generations = &catalog.generations;
+    let Some(newest) = generations.iter().rfind(|generation| generation.full.is_some()) else {
+        return false;
+    };
+    let clusters_at_point: Vec<&String> = generations
+        .iter()
+        .filter(|generation| generation.name.index.get() <= point.end)
+        .map(|generation| &generation.name.cluster_id)
+        .collect();
+    !clusters_at_point.is_empty() && !clusters_at_point.contains(&&newest.name.cluster_id)
 }
 
 fn warn(line: &str) {

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use bitacora_consensus::fuzzing::assert_bit_flip_refused;
 use bitacora_os::Os;
 use bitacora_os::fake::MemDisk;
 
@@ -17,7 +18,7 @@ pub fn fuzz_backups(bytes: &[u8]) {
     let Some((mode, file)) = bytes.split_first() else { return };
     let file = if mode % 2 == 1 { with_header_checksum(file) } else { file.to_vec() };
     if Segment::decode(&file).is_ok() {
-        assert!(Segment::decode(&with_flipped_bit(&file)).is_err());
+        assert_bit_flip_refused(&file, |flipped| Segment::decode(flipped).is_err());
     }
     let os = Os { disk: Arc::new(MemDisk::new()), ..Os::system() };
     let Ok(storage) = crate::create_storage(&os, Path::new("/data"), 1000) else { return };
@@ -28,7 +29,7 @@ pub fn fuzz_backups(bytes: &[u8]) {
     };
     assert_eq!(verified.ok().map(|summary| summary.bytes), Some(file.len() as u64));
     assert_eq!(state.current().len() as u64, summary.header.keys);
-    assert!(format::verify(with_flipped_bit(&file).as_slice()).is_err());
+    assert_bit_flip_refused(&file, |flipped| format::verify(flipped).is_err());
 }
 
 fn with_header_checksum(file: &[u8]) -> Vec<u8> {
@@ -36,14 +37,4 @@ fn with_header_checksum(file: &[u8]) -> Vec<u8> {
     let header = lines.next().unwrap_or_default();
     let checksum = format!("\n{:08x}\n", crc32c::crc32c(header));
     [header, checksum.as_bytes(), lines.nth(1).unwrap_or_default()].concat()
-}
-
-/// The content selects the bit.
-fn with_flipped_bit(file: &[u8]) -> Vec<u8> {
-    let choice = crc32c::crc32c(file) as usize;
-    let mut flipped = file.to_vec();
-    if let Some(byte) = flipped.get_mut((choice >> 3) % file.len().max(1)) {
-        *byte ^= 1 << (choice & 7);
-    }
-    flipped
 }

@@ -104,16 +104,15 @@ impl FromStr for RestorePoint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let parse = |(index, end): (&str, &str)| {
-            Some(Self { index: index.parse().ok()?, end: end.parse().ok()? })
-        };
-        text.split_once(':').and_then(parse).filter(|point| point.index <= point.end).ok_or_else(
-            || {
-                "expected INDEX:END, where END is the index at which the newest generation ends. \
-             `bitacora backup list` shows it"
-                    .to_owned()
-            },
-        )
+        const EXPECTED: &str = "expected INDEX:END, where END is the index at which the newest \
+                                generation ends. `bitacora backup list` shows it";
+        let (index, end) = text.split_once(':').ok_or(EXPECTED)?;
+        let index = index.parse().map_err(|_| EXPECTED)?;
+        let end = end.parse().map_err(|_| EXPECTED)?;
+        if index > end {
+            return Err(EXPECTED.to_owned());
+        }
+        Ok(Self { index, end })
     }
 }
 

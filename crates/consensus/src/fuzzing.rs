@@ -260,7 +260,10 @@ fn proposal(input: &mut &[u8]) -> Option<Proposal> {
 }
 
 /// Flips one bit, which the content selects. The result must be refused.
-fn assert_bit_flip_refused(bytes: &[u8], is_refused: impl Fn(&[u8]) -> bool) {
+///
+/// # Panics
+/// If it is accepted.
+pub fn assert_bit_flip_refused(bytes: &[u8], is_refused: impl Fn(&[u8]) -> bool) {
     let mut flipped = bytes.to_vec();
     let choice = usize::try_from(crc32c::crc32c(bytes).rotate_left(7)).unwrap_or_default();
     let at = (choice >> 3).checked_rem(bytes.len()).unwrap_or_default();
