@@ -109,9 +109,6 @@ impl FromStr for RestorePoint {
         let (index, end) = text.split_once(':').ok_or(EXPECTED)?;
         let index = index.parse().map_err(|_| EXPECTED)?;
         let end = end.parse().map_err(|_| EXPECTED)?;
-        if index > end {
-            return Err(EXPECTED.to_owned());
-        }
         Ok(Self { index, end })
     }
 }
