@@ -72,7 +72,7 @@ impl Plan {
             }
             if let Some(full) = good_full(folder, generation, report)? {
                 let plan = Self::new(folder, catalog, name, full, target);
-                plan.check_fork(fork)?;
+                plan.check_fork(catalog, fork)?;
                 plan.check_timeline(catalog, unusable)?;
                 plan.report_other_cluster(catalog, report)?;
                 plan.check_other_files(catalog, report)?;
@@ -142,15 +142,16 @@ impl Plan {
 
     /// Refuses to fall back to a timeline that was abandoned. No target accepts that, because the
     /// same indexes have other entries there.
-    fn check_fork(&self, fork: Option<&GenerationName>) -> Result<(), Error> {
+    fn check_fork(&self, catalog: &Catalog, fork: Option<&GenerationName>) -> Result<(), Error> {
         let Some(fork) = fork.filter(|fork| !fork.shares_timeline(&self.base)) else {
             return Ok(());
         };
         let reason = format!(
-            "generation {} was abandoned at a rollback of the volumes (name {} to restore it \
-             anyway), and generation {} has no good full backup",
+            "generation {} was abandoned at a rollback of the volumes (`bitacora restore {} --to {}` \
+             restores it anyway), and generation {} has no good full backup",
             self.base.number,
             self.folder.describe(&self.full.path),
+            reach(&self.folder, catalog, &self.base, None)?.last,
             fork.number
         );
         Err(Error::Corrupt { name: self.folder.location.to_string(), reason })
@@ -168,7 +169,8 @@ impl Plan {
         Err(Error::Incomplete {
             name: self.folder.location.to_string(),
             reason: format!(
-                "generation {} has no good full backup, and does not continue generation {}",
+                "generation {} has no good full backup, and does not continue generation {}. If \
+                 the volumes were rolled back in between, that one has writes which were abandoned",
                 newer.number, self.base.number
             ),
             last: reach(&self.folder, catalog, &self.base, None)?.last,

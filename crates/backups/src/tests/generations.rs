@@ -204,7 +204,7 @@ fn the_number_decides_after_a_rollback_of_all_volumes() {
     for target in [Target::Latest, index(12), Target::Time { unix_ms: unix_ms(99) }] {
         let error = store.restore(target).map(|loaded| loaded.last()).unwrap_err();
         assert!(matches!(error, Error::Corrupt { .. }), "{error}");
-        assert!(error.to_string().contains(&first.full()), "{error}");
+        assert!(error.to_string().contains(&format!("{} --to 39", first.full())), "{error}");
     }
     store.full(&current, &second);
     assert_same(&store.restore(Target::Latest).unwrap(), current.view(12));
