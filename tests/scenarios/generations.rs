@@ -64,13 +64,16 @@ fn generations(cluster: &Cluster) -> Vec<GenerationName> {
     files.iter().filter_map(|file| GenerationName::of_full(name(file))).collect()
 }
 
+fn last_folder(cluster: &Cluster) -> PathBuf {
+    cluster.path().join("saved").join(generations(cluster).pop().unwrap().folder())
+}
+
 fn segment_with(cluster: &Cluster, index: u64) -> PathBuf {
-    let folder = cluster.path().join("saved").join(generations(cluster).pop().unwrap().folder());
     let has_index = |file: &PathBuf| {
         SegmentName::parse(name(file))
             .is_some_and(|it| (it.first.get()..=it.last.get()).contains(&index))
     };
-    files(&folder).into_iter().find(has_index).unwrap()
+    files(&last_folder(cluster)).into_iter().find(has_index).unwrap()
 }
 
 #[test]
@@ -118,20 +121,34 @@ fn a_damaged_last_segment_is_not_reported_as_saved() {
     let mut cluster = start("1s", "2");
     let damaged = save(&cluster, "first");
     cluster.nodes[0].kill();
-    fs::write(segment_with(&cluster, damaged), "damaged").unwrap();
-    let node = &mut cluster.nodes[0];
-    // Leaves no room for the generation that would replace it.
-    node.set_flag("--disk-reserve-bytes", "1000000GiB");
-    node.start();
-    wait_for_log(node, "a new generation begins, because the log does not continue");
-    assert_eq!(node.send(&get("/v1/node")).field("backup_index").as_u64(), None);
+    let segment = segment_with(&cluster, damaged);
+    let bytes = fs::read(&segment).unwrap();
+    fs::write(&segment, &bytes[..bytes.len() - 1]).unwrap();
+    assert_eq!(saved_with_a_full_disk(&mut cluster.nodes[0]), None);
 
-    node.kill();
-    node.set_flag("--disk-reserve-bytes", "64MiB");
-    node.start();
+    cluster.nodes[0].start();
     cluster.wait_until_ready();
     save(&cluster, "second");
+    // As if the leader had failed before the new full backup was complete.
+    cluster.nodes[0].kill();
+    fs::remove_file(last_folder(&cluster).join("verified")).unwrap();
+    assert_eq!(saved_with_a_full_disk(&mut cluster.nodes[0]), None);
     assert_eq!(restore(&mut cluster), "second");
+}
+
+/// What a leader reports as saved, if it cannot write to the folder. Leaves the node stopped.
+fn saved_with_a_full_disk(node: &mut Node) -> Option<u64> {
+    node.set_flag("--disk-reserve-bytes", "1000000GiB");
+    node.start();
+    // An error about a segment shows that it has listed the folder.
+    let report = eventually("a failed upload", WAIT_TIMEOUT, || {
+        let report = node.try_send(&get("/v1/node")).ok()?.json();
+        let error = report["backup_error"].as_str()?;
+        error.contains(".segments").then_some(report)
+    });
+    node.kill();
+    node.set_flag("--disk-reserve-bytes", "64MiB");
+    report["backup_index"].as_u64()
 }
 
 #[test]
@@ -182,7 +199,13 @@ fn after_a_rollback_of_all_volumes_a_restore_gets_the_current_data() {
     copy(&cluster.nodes[0], &snapshot, &data_dir);
     cluster.nodes[0].start();
     cluster.wait_until_ready();
-    save(&cluster, "current");
+    let current = save(&cluster, "current");
+    let first_after_rollback = last_folder(&cluster);
+    cluster.nodes[0].shell(&format!("bitacora discard --until {current}"), 0);
+    eventually("the next generation", WAIT_TIMEOUT, || {
+        (last_folder(&cluster) != first_after_rollback).then_some(())
+    });
+    assert!(last_folder(&cluster).join("forked").exists(), "the first one may be deleted");
     assert_eq!(restore(&mut cluster), "current");
 }
 

@@ -13,9 +13,11 @@ use crate::{Error, Folder, Listing, Object};
 pub(crate) enum Marker {
     /// Its full backup was read back.
     Verified,
-    /// The cluster does not have the last entries of the previous generation, as after a rollback of
-    /// all volumes.
+    /// The cluster does not have the last entries of the previous timeline, as after a rollback of
+    /// all volumes. Each generation of the timeline has it, because the first one may be deleted.
     Forked,
+    /// The last segment of the previous timeline is damaged.
+    AfterDamage,
 }
 
 impl Marker {
@@ -23,6 +25,7 @@ impl Marker {
         let name = match self {
             Self::Verified => "verified",
             Self::Forked => "forked",
+            Self::AfterDamage => "after-damage",
         };
         format!("{}/{name}", generation.folder())
     }
@@ -84,6 +87,7 @@ pub(crate) struct Contents {
     pub(crate) segments: Vec<SegmentFile>,
     pub(crate) is_verified: bool,
     pub(crate) is_forked: bool,
+    pub(crate) is_after_damage: bool,
 }
 
 impl Contents {
@@ -151,12 +155,13 @@ impl Folder {
         };
         let is_verified = has(Marker::Verified);
         let is_forked = has(Marker::Forked);
+        let is_after_damage = has(Marker::AfterDamage);
         let parse = |object: Object| {
             SegmentName::parse(object.name()).map(|name| SegmentFile { name, object })
         };
         let mut segments: Vec<_> = objects.into_iter().filter_map(parse).collect();
         segments.sort_by_key(|segment| segment.name);
-        Ok(Contents { segments, is_verified, is_forked })
+        Ok(Contents { segments, is_verified, is_forked, is_after_damage })
     }
 
     pub(crate) fn put_marker(&self, name: &GenerationName, marker: Marker) -> Result<(), Error> {

@@ -24,12 +24,6 @@ pub struct SegmentHeader {
     pub state_hash: Option<String>,
 }
 
-impl SegmentHeader {
-    pub(crate) fn read(mut reader: impl BufRead) -> Result<Self, BackupError> {
-        decode_header(FORMAT, &read_header_lines(&mut reader)?)
-    }
-}
-
 pub(crate) fn entry_digest(entry: &[u8]) -> String {
     format!("{:032x}", xxh3_128(entry))
 }
@@ -53,18 +47,33 @@ impl Segment {
     }
 
     /// Checks the checksums and the number of entries, but does not decode them.
-    pub fn decode(mut bytes: &[u8]) -> Result<Self, BackupError> {
-        let header = SegmentHeader::read(&mut bytes)?;
-        let mut decoder = blocks::Decoder::new(&mut bytes);
+    pub fn decode(bytes: &[u8]) -> Result<Self, BackupError> {
         let mut entries = Vec::new();
-        while let Some(entry) = decoder.next()? {
-            entries.push(entry);
-        }
-        expect_end(bytes)?;
-        let end = header.first_index.checked_add(entries.len() as u64);
-        if end.is_none() || end != header.last_index.checked_add(1) {
-            return Err(BackupError::Mismatch("number of entries"));
-        }
+        let header = read(bytes, |entry| entries.push(entry))?;
         Ok(Self { header, entries })
     }
+
+    /// Like [`Self::decode`], with the memory for one block.
+    pub(crate) fn verify(reader: impl BufRead) -> Result<SegmentHeader, BackupError> {
+        read(reader, drop)
+    }
+}
+
+fn read(
+    mut reader: impl BufRead,
+    mut on_entry: impl FnMut(Bytes),
+) -> Result<SegmentHeader, BackupError> {
+    let header: SegmentHeader = decode_header(FORMAT, &read_header_lines(&mut reader)?)?;
+    let mut decoder = blocks::Decoder::new(&mut reader);
+    let mut count = 0;
+    while let Some(entry) = decoder.next()? {
+        count += 1;
+        on_entry(entry);
+    }
+    expect_end(reader)?;
+    let end = header.first_index.checked_add(count);
+    if end.is_none() || end != header.last_index.checked_add(1) {
+        return Err(BackupError::Mismatch("number of entries"));
+    }
+    Ok(header)
 }

@@ -5,7 +5,7 @@ use std::io::BufReader;
 use bitacora_types::Index;
 
 use crate::catalog::{Contents, Reach, SegmentFile};
-use crate::format::{Basis, GenerationName, SegmentHeader};
+use crate::format::{Basis, GenerationName, Segment, SegmentHeader};
 use crate::{Catalog, Error, Folder, Generation, Object};
 
 pub(super) const DAY_MS: u64 = 86_400_000;
@@ -15,6 +15,8 @@ pub(super) const DAY_MS: u64 = 86_400_000;
 pub(super) struct Tip {
     pub(super) generation: GenerationName,
     pub(super) last: Index,
+    /// Whether the generation has [`Marker::Forked`](crate::catalog::Marker::Forked).
+    pub(super) is_forked: bool,
 }
 
 /// The verified full backup from which a restore would begin.
@@ -48,7 +50,9 @@ impl Survey {
         // A generation without its empty first segment was never claimed.
         let tip = own.iter().find_map(|(generation, contents)| {
             let SegmentFile { name, object } = contents.last_segment()?;
-            Some((Tip { generation: generation.name.clone(), last: name.last }, object.clone()))
+            let generation = generation.name.clone();
+            let tip = Tip { generation, last: name.last, is_forked: contents.is_forked };
+            Some((tip, object.clone()))
         });
         Ok(Self {
             highest: catalog.generations.last().map(|generation| generation.name.clone()),
@@ -86,7 +90,8 @@ fn find_base(folder: &Folder, catalog: &Catalog, own: &[(&Generation, Contents)]
         other.name > *name && other.name.cluster_id != name.cluster_id && other.full.is_some()
     };
     let replaces_timeline = |(other, contents): &(&Generation, Contents)| {
-        !other.name.shares_timeline(name) && (contents.is_verified || contents.is_forked)
+        !other.name.shares_timeline(name)
+            && (contents.is_verified || contents.is_forked || contents.is_after_damage)
     };
     if catalog.generations.iter().any(is_foreign_and_newer) || own.iter().any(replaces_timeline) {
         return None;
@@ -115,11 +120,11 @@ fn other_writer(catalog: &Catalog, cluster_id: &str, now_unix_ms: u64) -> Option
     other.map(|name| name.cluster_id.clone())
 }
 
-/// `None` if it is unreadable, for example because a lifecycle rule has archived it. The client of a
-/// bucket has retried already, and a permanent error must not stop the backups.
-pub(super) fn read_segment_header(folder: &Folder, object: &Object) -> Option<SegmentHeader> {
+/// `None` if it is damaged or unreadable, for example because a lifecycle rule has archived it. The
+/// client of a bucket has retried already, and a permanent error must not stop the backups.
+pub(super) fn verify_segment(folder: &Folder, object: &Object) -> Option<SegmentHeader> {
     let header = folder.read(object).and_then(|reader| {
-        let header = SegmentHeader::read(BufReader::new(reader));
+        let header = Segment::verify(BufReader::new(reader));
         header.map_err(|error| Error::decoding(folder.describe(&object.path), error))
     });
     header.inspect_err(log_unreadable).ok()

@@ -9,7 +9,7 @@ use bitacora_state::StateHash;
 use bitacora_types::{Index, Position};
 use bytes::Bytes;
 
-use super::survey::{Base, DAY_MS, Survey, Tip, read_segment_header};
+use super::survey::{Base, DAY_MS, Survey, Tip, verify_segment};
 use crate::catalog::Marker;
 use crate::format::{Basis, GenerationName, Segment, SegmentHeader, SegmentName, entry_digest};
 use crate::restore::CLOCK_SKEW_MAX_MS;
@@ -35,7 +35,7 @@ enum Continuity {
     Proved(Tip),
     /// There are none, or the log or the folder lacks what would show it.
     Unknown,
-    /// The last one is unreadable or has a wrong state hash, so a restore would fail.
+    /// The last one is unreadable, damaged or has a wrong state hash, so a restore would fail.
     Damaged,
     /// The cluster has other entries.
     Forked,
@@ -235,9 +235,14 @@ impl Writer {
             timeline: continued.map_or(number, |tip| tip.generation.timeline),
             index,
         };
+        let is_forked =
+            self.continuity == Continuity::Forked || continued.is_some_and(|tip| tip.is_forked);
         self.folder.create_folder(&name.folder())?;
-        if self.continuity == Continuity::Forked {
+        if is_forked {
             self.folder.put_marker(&name, Marker::Forked)?;
+        }
+        if self.continuity == Continuity::Damaged {
+            self.folder.put_marker(&name, Marker::AfterDamage)?;
         }
         // Without the digest, the next leader begins another timeline.
         let last_entry = self.read_applied(end.position).ok();
@@ -248,7 +253,7 @@ impl Writer {
             last_entry_digest: last_entry.map(|entry| entry_digest(&entry)),
             state_hash: end.hash.map(|hash| hash.to_string()),
         };
-        let tip = Tip { generation: name.clone(), last: index };
+        let tip = Tip { generation: name.clone(), last: index, is_forked };
         self.put_segment(tip, &Segment { header, entries: Vec::new() })?;
         self.highest = Some(name.clone());
         Ok(name)
@@ -264,7 +269,7 @@ fn prove(folder: &Folder, raft: &Raft, tip: Tip, segment: &Object) -> Continuity
     if tip.last >= raft.view().next_index() {
         return Continuity::Forked;
     }
-    let Some(header) = read_segment_header(folder, segment) else { return Continuity::Damaged };
+    let Some(header) = verify_segment(folder, segment) else { return Continuity::Damaged };
     let (Some(digest), Ok(entry)) = (header.last_entry_digest, read_entry(raft, tip.last)) else {
         return Continuity::Unknown;
     };
