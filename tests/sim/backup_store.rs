@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bitacora_backups::GenerationName;
 use bitacora_os::disk::{self, DirEntry, Disk, DiskFile, FileMetadata, OpenMode, Space};
 use bitacora_os::fake::MemDisk;
 use rand::rngs::StdRng;
@@ -23,6 +24,9 @@ struct LateFile {
 struct Faults {
     random: StdRng,
     errors_per_mille: u32,
+    /// Whether most uploads of full backups time out. They are rare, so the errors of all calls would
+    /// seldom hit one.
+    has_slow_full_backups: bool,
     late: Vec<LateFile>,
 }
 
@@ -37,8 +41,12 @@ impl BackupStore {
         let disk = MemDisk::new();
         disk.create_dir_all(Path::new(FOLDER)).unwrap();
         disk.sync_dir(Path::new("/")).unwrap();
-        let faults =
-            Faults { random: StdRng::seed_from_u64(seed), errors_per_mille: 0, late: Vec::new() };
+        let faults = Faults {
+            random: StdRng::seed_from_u64(seed),
+            errors_per_mille: 0,
+            has_slow_full_backups: false,
+            late: Vec::new(),
+        };
         Self { disk, faults: Arc::new(Mutex::new(faults)) }
     }
 
@@ -50,6 +58,23 @@ impl BackupStore {
     /// So many of 1000 calls fail.
     pub fn set_errors(&self, per_mille: u32) {
         self.faults.lock().unwrap().errors_per_mille = per_mille;
+    }
+
+    pub fn set_slow_full_backups(&self, are_slow: bool) {
+        self.faults.lock().unwrap().has_slow_full_backups = are_slow;
+    }
+
+    /// Another cluster claims the next generation, and writes nothing. So a leader begins a new one.
+    pub fn add_foreign_claim(&self) {
+        let entries = self.disk.read_dir(Path::new(FOLDER)).unwrap();
+        let generation = |entry: &DirEntry| {
+            GenerationName::of_full(&entry.name.replace(".segments", ".bitacora"))
+        };
+        let Some(highest) = entries.iter().filter_map(generation).max() else { return };
+        let number = highest.number + 1;
+        let cluster_id = "f".repeat(32);
+        let claim = GenerationName { number, timeline: number, cluster_id, ..highest };
+        self.disk.create_dir_all(&Path::new(FOLDER).join(claim.folder())).unwrap();
     }
 
     /// Returns how many late files have arrived.
@@ -71,15 +96,23 @@ impl BackupStore {
         Ok(&self.disk)
     }
 
+    fn times_out(&self, path: &Path) -> bool {
+        let faults = &mut *self.faults.lock().unwrap();
+        let is_full_backup = path.extension().is_some_and(|extension| extension == "bitacora");
+        is_full_backup && faults.has_slow_full_backups && faults.random.random_ratio(2, 3)
+    }
+
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let error = match self.call() {
+            Ok(_) if self.times_out(to) => io::ErrorKind::TimedOut.into(),
             Ok(disk) => return disk.rename(from, to),
             Err(error) => error,
         };
         let file = self.disk.open(from, OpenMode::Read)?;
         let bytes = disk::read_exact_at(&*file, 0, file.len()? as usize)?;
         let faults = &mut *self.faults.lock().unwrap();
-        let delay = Duration::from_millis(faults.random.random_range(0..20_000));
+        let delay_max_ms = if faults.random.random() { 4_000 } else { 20_000 };
+        let delay = Duration::from_millis(faults.random.random_range(0..delay_max_ms));
         faults.late.push(LateFile { path: to.to_owned(), bytes, arrives: Instant::now() + delay });
         Err(error)
     }

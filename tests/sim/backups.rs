@@ -61,6 +61,7 @@ impl BackupChecker {
     pub fn heal(&mut self) {
         self.next_fault = None;
         self.store.set_errors(0);
+        self.store.set_slow_full_backups(false);
     }
 
     fn after_seconds(&mut self, max: u64) -> Instant {
@@ -155,6 +156,10 @@ impl Simulation {
             backups
                 .store
                 .set_errors(*[0, 0, 0, 20, 100, 1000].choose(&mut backups.random).unwrap());
+            backups.store.set_slow_full_backups(backups.saved.is_some());
+            if backups.random.random() {
+                backups.store.add_foreign_claim();
+            }
             backups.next_fault = Some(backups.after_seconds(15));
         }
         // A full backup that appears or disappears changes the choice of a restore.

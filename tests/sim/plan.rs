@@ -250,7 +250,8 @@ impl Plan {
             has_secret: seed % 3 == 1,
             is_legacy_mode: seed % 5 == 2,
             has_credentials_file: false,
-            has_backups: seed % 2 == 1,
+            // Half of these runs have discards, after which a generation begins.
+            has_backups: seed % 4 < 2,
             restore_from: None,
         }
     }
