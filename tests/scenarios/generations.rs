@@ -79,8 +79,14 @@ fn segment_with(cluster: &Cluster, index: u64) -> PathBuf {
 #[test]
 fn a_leader_that_stops_saves_its_last_writes() {
     let mut cluster = start("1h", "2");
+    // Over a slow link, reading the last segment again would take the time for the upload.
+    let is_segment = |file: &PathBuf| SegmentName::parse(name(file)).is_some();
+    let segment = files(&last_folder(&cluster)).into_iter().rfind(is_segment).unwrap();
+    let bytes = fs::read(&segment).unwrap();
+    fs::write(&segment, "must not be read").unwrap();
     write(&cluster.nodes[0], "last");
     assert_eq!(cluster.nodes[0].stop(), 0);
+    fs::write(&segment, bytes).unwrap();
     assert_eq!(restore(&mut cluster), "last");
 }
 

@@ -22,7 +22,7 @@ use bitacora_telemetry::Metrics;
 use bitacora_types::Index;
 use tokio::time::timeout;
 
-use self::survey::Survey;
+use self::survey::{Survey, Tip};
 use self::task::Task;
 use self::writer::{End, Writer};
 use crate::{Error, Folder};
@@ -67,6 +67,9 @@ struct Shared {
     /// `None` unless this node leads.
     saved: Option<Saved>,
     lag: Option<Duration>,
+    /// Where the segments have ended when this node has last led. A node that stops has no time to
+    /// download the last one again.
+    tip: Option<Tip>,
 }
 
 /// The backups of one node. Clones share state.
@@ -165,8 +168,10 @@ impl Schedule {
         let folder = self.open_folder(stop)?;
         let survey = Survey::take(&folder, &self.0.cluster_id, self.now_unix_ms())?;
         let raft = &self.0.consensus.raft;
+        let cluster_id = self.0.cluster_id.clone();
+        let known = lock(&self.0.shared).tip.clone();
         // Its view may lack entries in the folder. Then the continuity is not proved, and nothing happens.
-        let mut writer = Writer::new(folder, raft.clone(), self.0.cluster_id.clone(), survey, None);
+        let mut writer = Writer::new(folder, raft.clone(), cluster_id, survey, known.as_ref());
         self.end_of(&raft.view()).map_or(Ok(()), |end| writer.append(end))
     }
 

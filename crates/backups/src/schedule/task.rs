@@ -312,7 +312,9 @@ impl Task {
 
     fn publish_saved(&self, writer: &Writer) {
         let saved = writer.saved().map_or(Saved::Nothing, Saved::Upto);
-        lock(&self.schedule.0.shared).saved = Some(saved);
+        let mut shared = lock(&self.schedule.0.shared);
+        shared.saved = Some(saved);
+        shared.tip = writer.tip().cloned();
     }
 
     fn publish(&self) {
