@@ -133,6 +133,12 @@ impl RestoreFrom<'_> {
             warn(&format!("restore_to = {point} was for an earlier cluster, and is ignored"));
             return Ok(Target::Latest);
         }
+        if point.index > end.get() {
+            // The advice below would restore an older timeline instead of the newest one.
+            let error =
+                format!("restore_to is {point}, but the backups end at index {end}. Remove it");
+            return Err(error.into());
+        }
         Err(format!(
             "restore_to is {point}, but the backups end at index {end}. To lose all entries after \
              index {0}, set it to {0}:{end}. To keep them, remove it",

@@ -177,6 +177,9 @@ fn a_loss_must_be_accepted_and_that_applies_to_no_later_restore() {
         lose_disk(node);
         wait_for_log(node, &format!("is {wrong}, but the backups end at index {end}"));
     }
+    node.set_flag("--restore-to", &format!("{0}:{0}", end + 1));
+    lose_disk(node);
+    wait_for_log(node, &format!("end at index {end}. Remove it"));
     node.set_flag("--restore-to", &format!("{kept}:{end}"));
     assert_eq!(restore(&mut cluster), "kept");
 

@@ -147,8 +147,8 @@ impl Plan {
             return Ok(());
         };
         let reason = format!(
-            "generation {} was abandoned at a rollback of the volumes (`bitacora restore {} --to {}` \
-             restores it anyway), and generation {} has no good full backup",
+            "generation {} was abandoned at a rollback of the volumes (to get all of it, run \
+             `bitacora restore {} --to {} --data-dir DIR`), and generation {} has no good full backup",
             self.base.number,
             self.folder.describe(&self.full.path),
             reach(&self.folder, catalog, &self.base, None)?.last,
