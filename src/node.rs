@@ -81,8 +81,10 @@ pub async fn run(
     telemetry.metrics.state.max.set(config.limits.state_max_bytes);
     loop {
         let node = Node::new(config.clone(), os.clone(), environment.clone(), telemetry.clone());
-        let (tasks, memory) = (node.tasks.clone(), node.admission.process_memory().clone());
-        let (health, _lock) = (node.health.clone(), node.lock_data_dir()?);
+        let tasks = node.tasks.clone();
+        let memory = node.admission.process_memory().clone();
+        let health = node.health.clone();
+        let _lock = node.lock_data_dir()?;
         if let ExitReason::ShutdownRequested = run_once(node, stop.as_mut()).await? {
             return Ok(());
         }
@@ -209,7 +211,8 @@ impl Node {
         // An eighth of the files is for idle connections to other nodes.
         let sockets = (process::open_files_limit() / 8 * 7).saturating_sub(RESERVED_FILES).max(8);
         let capacity = Capacity { memory_bytes: config.limits.requests_max_bytes, sockets };
-        let (tasks, measured) = (Tasks::new(), environment.clone());
+        let tasks = Tasks::new();
+        let measured = environment.clone();
         let memory =
             ProcessMemory::new(config.limits.memory_max_bytes, move || measured.memory_bytes());
         Self {
@@ -300,10 +303,12 @@ impl Node {
 
     /// `None` if the node's data is corrupt and must be quarantined.
     async fn start(&self) -> Result<Option<RunningNode>, NodeError> {
-        let (disk, mut node_config) = (&*self.os.disk, self.config.node.clone());
+        let disk = &*self.os.disk;
+        let mut node_config = self.config.node.clone();
         let cluster =
             quarantine::run_if_scheduled(disk, &mut node_config).map_err(BootstrapError::from)?;
-        let (auth_policy, credentials) = (self.auth_policy()?, self.load_credentials()?);
+        let auth_policy = self.auth_policy()?;
+        let credentials = self.load_credentials()?;
         let listen = self.config.node.listen;
         let (listener, etcd_listener) = self.listen().await?;
 
@@ -316,7 +321,8 @@ impl Node {
         // Read before the node serves any request: a node with an identity must not respond like
         // one without.
         let known = self.load_identity()?;
-        let (os, instance) = (self.os.clone(), self.instance);
+        let os = self.os.clone();
+        let instance = self.instance;
         let bootstrapper = Bootstrapper::new(node_config, cluster, os, transport.clone(), instance);
         let bootstrap_routes =
             self.bootstrap_routes(&bootstrapper, known.is_some(), auth_policy.clone());
@@ -338,7 +344,8 @@ impl Node {
         };
         self.environment.observe_consensus(&consensus);
         consensus.leadership.spawn_crash_detector(peer_disconnects);
-        let (files, dir) = (self.os.disk.clone(), self.config.node.data_dir.clone());
+        let files = self.os.disk.clone();
+        let dir = self.config.node.data_dir.clone();
         let is_repeat = move || !quarantine::dir_names(&*files, &dir).is_empty();
         consensus.cluster.spawn_replica_checker(is_repeat);
         let store = supervised_store.get_or_init(|| self.start_store(&consensus, credentials));
@@ -370,7 +377,8 @@ impl Node {
 
     /// Reports the state of this node from now on. Returns the cell for its store.
     fn notify_systemd(&self, bootstrapper: &Bootstrapper, has_data: bool) -> Arc<OnceLock<Store>> {
-        let (progress, store) = (bootstrapper.progress_text(), Arc::<OnceLock<_>>::default());
+        let progress = bootstrapper.progress_text();
+        let store = Arc::<OnceLock<_>>::default();
         if self.environment.is_supervised() {
             systemd::Notifier { progress, has_data, store: store.clone() }.spawn(&self.tasks);
         }
@@ -451,7 +459,8 @@ impl Node {
 
     /// Records that this node's data must be quarantined. The next start does that.
     fn schedule_quarantine(&self, plan: &RejoinPlan, tables: Tables) -> Result<(), NodeError> {
-        let (disk, dir) = (&*self.os.disk, &self.config.node.data_dir);
+        let disk = &*self.os.disk;
+        let dir = &self.config.node.data_dir;
         let Some(identity) = self.load_identity()? else { return Ok(()) };
         let times = quarantine::dir_names(disk, dir).len();
         if times >= QUARANTINES_MAX {
@@ -516,7 +525,8 @@ impl Node {
             self.tasks.with_panics_isolated(),
         );
         let server = server.with_threads_and_auth(threads, auth_policy);
-        let (peer_disconnects, stop) = (server.peer_disconnects(), self.tasks.stop_token());
+        let peer_disconnects = server.peer_disconnects();
+        let stop = self.tasks.stop_token();
         self.tasks.spawn("http-accept", OnError::StopNode, server.run(listeners, stop));
         peer_disconnects
     }

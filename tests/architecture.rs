@@ -365,7 +365,8 @@ fn every_required_package_is_a_dependency_and_is_used() {
     let manifest = fs::read_to_string("Cargo.toml").unwrap();
     let dependencies =
         manifest.split("\n[").find(|it| it.starts_with("workspace.dependencies]")).unwrap();
-    let (contributing, sources) = (fs::read_to_string("CONTRIBUTING.md").unwrap(), sources());
+    let contributing = fs::read_to_string("CONTRIBUTING.md").unwrap();
+    let sources = sources();
     for (package, used_in) in REQUIRED_PACKAGES {
         assert!(dependencies.contains(&format!("\n{package} = ")), "{package} is no dependency");
         assert!(contributing.contains(&format!("`{package}`")), "{package}: CONTRIBUTING.md");

@@ -298,7 +298,8 @@ fn a_reachable_node_requires_a_secret_or_insecure_all() {
 #[test]
 fn inconsistent_security_options_are_refused() {
     let secret = ("BITACORA_CLUSTER_SECRET_FILE", "cluster.secret");
-    let (certificate, key) = (("BITACORA_TLS_CERT", "a.pem"), ("BITACORA_TLS_KEY", "a.key"));
+    let certificate = ("BITACORA_TLS_CERT", "a.pem");
+    let key = ("BITACORA_TLS_KEY", "a.key");
     assert!(load_error(&[("BITACORA_INSECURE", "clients")]).contains("expected a cluster secret"));
     assert!(load_error(&[("BITACORA_INSECURE", "yes")]).contains("expected clients or all"));
     for some in [[secret, certificate], [secret, key], [certificate, key]] {

@@ -81,7 +81,9 @@ fn config_toml(config: &Config) -> String {
 }
 
 fn numeric_options(config: &Config) -> [(&'static str, u128); 18] {
-    let (timing, log, limits) = (&config.timing, &config.log, &config.limits);
+    let timing = &config.timing;
+    let log = &config.log;
+    let limits = &config.limits;
     [
         ("heartbeat_interval", timing.heartbeat_interval.as_millis()),
         ("election_timeout_min", timing.election_timeout_min.as_millis()),

@@ -162,7 +162,8 @@ fn golden_txns() -> Vec<(&'static str, Proposal)> {
 /// The last proposal is authorized by the token that the first one creates.
 fn golden_tokens() -> Vec<(&'static str, Proposal)> {
     let prefix = |text: &str| text.as_bytes().into();
-    let (id, name) = (TokenId::new(0x0123_4567_89ab_cdef), "ci".parse().unwrap());
+    let id = TokenId::new(0x0123_4567_89ab_cdef);
+    let name = "ci".parse().unwrap();
     let principal = Principal { token: id, name };
     let rights = Rights {
         read: vec![prefix("")],
@@ -170,7 +171,8 @@ fn golden_tokens() -> Vec<(&'static str, Proposal)> {
         metrics: true,
         admin: false,
     };
-    let (name, hash) = (principal.name.as_str().parse().unwrap(), [7; 32]);
+    let name = principal.name.as_str().parse().unwrap();
+    let hash = [7; 32];
     let expiry = TokenExpiry { ttl_ms: 7_776_000_000, unix_ms: 1_773_776_000_123 };
     let new = NewToken { id, name, hash, rights, expiry };
     let successor = Box::new(NewToken { id: TokenId::new(2), ..new.clone() });
@@ -218,7 +220,8 @@ fn golden_branches() -> Vec<(&'static str, Proposal)> {
 /// Format 13. The last one leaves a tombstone.
 fn golden_declarations() -> Vec<(&'static str, Proposal)> {
     let certificate = NewToken::for_certificate("cert:ci".parse().unwrap(), Rights::default());
-    let (id, name) = (TokenId::declared(28), "old".parse().unwrap());
+    let id = TokenId::declared(28);
+    let name = "old".parse().unwrap();
     let token = NewToken { id, name, hash: [7; 32], rights: Rights::ADMIN, ..certificate.clone() };
     let old_expiry = TokenExpiry { ttl_ms: 86_400_000, unix_ms: 1_773_776_000_123 };
     let change = |change| proposal(Command::Token(change));

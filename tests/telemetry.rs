@@ -21,7 +21,8 @@ const LIVEZ: EndpointInfo =
 
 #[test]
 fn the_reference_is_generated_from_the_metrics_table() {
-    let (path, content) = ("docs/reference/metrics.md", metrics::reference_markdown());
+    let path = "docs/reference/metrics.md";
+    let content = metrics::reference_markdown();
     if std::env::var_os("UPDATE_GENERATED").is_some() {
         std::fs::write(path, &content).unwrap();
     }
@@ -102,7 +103,8 @@ fn every_label_combination_exists_from_the_start() {
     assert!(text.contains(rejected), "{text}");
     assert!(text.contains("bitacora_snapshots_total{op=\"install\",result=\"error\"} 0"));
     assert!(!text.contains("peer=\""), "there is no leader yet");
-    let (node2, node3): (NodeName, NodeName) = ("node2".parse().unwrap(), "node3".parse().unwrap());
+    let node2: NodeName = "node2".parse().unwrap();
+    let node3: NodeName = "node3".parse().unwrap();
     metrics.peer(&node2);
     metrics.peer(&node3);
     metrics.set_visible_peers(&[&node2, &node3]);
@@ -122,7 +124,8 @@ fn unsampled_process_metrics_are_nan() {
 
 #[test]
 fn two_nodes_in_one_process_have_separate_metrics() {
-    let (one, two) = (Metrics::new(), Metrics::new());
+    let one = Metrics::new();
+    let two = Metrics::new();
     one.api.writes.increment(WriteOp::Put, WriteResult::Ok);
     let series = |count| format!("bitacora_writes_total{{op=\"put\",result=\"ok\"}} {count}\n");
     assert!(one.render().contains(&series(1)));
@@ -150,7 +153,8 @@ fn a_request_is_counted_by_route_template_and_status() {
 #[test]
 fn peer_metrics_are_exported_only_by_the_leader() {
     let metrics = Metrics::new();
-    let (node2, node22) = ("node2".parse().unwrap(), "node22".parse().unwrap());
+    let node2 = "node2".parse().unwrap();
+    let node22 = "node22".parse().unwrap();
     let peer = metrics.peer(&node2);
     metrics.peer(&node22);
     assert!(!metrics.render().contains("peer=\""), "a candidate has peers too");

@@ -50,7 +50,8 @@ pub(super) fn open(
 /// What a snapshot of etcd has, and what an import leaves out.
 pub(super) fn describe_import(import: &Import) -> (String, Json) {
     let Import { state, revision, old_revisions, users, roles } = import;
-    let (keys, leases) = (state.current().len(), state.current().leases_len());
+    let keys = state.current().len();
+    let leases = state.current().leases_len();
     let advice = if *users > 0 { "; give their clients certificates or tokens" } else { "" };
     let text = format!(
         "snapshot   of etcd at revision {revision}: {keys} keys, {leases} leases\n\

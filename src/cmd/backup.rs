@@ -234,8 +234,9 @@ fn print_salvage(Salvage { lost_keys, first_uncertain }: &Salvage) {
 }
 
 fn read_data_dir(dir: &Path, skip_damaged: bool) -> Result<Backup, CliError> {
-    let (os, mut salvage, name) =
-        (Os::system(), skip_damaged.then(Salvage::default), dir.display());
+    let os = Os::system();
+    let mut salvage = skip_damaged.then(Salvage::default);
+    let name = dir.display();
     let failed = |error: &dyn std::fmt::Display| {
         CliError::Other(format!("cannot read {name}: {error}. `bitacora check {name}` shows more"))
     };

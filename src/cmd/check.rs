@@ -87,10 +87,12 @@ pub(super) fn lock_data_dir(dir: &Path) -> Result<Option<Box<dyn Send + Sync>>, 
 
 /// Verifies a data directory.
 pub fn check(args: &CheckArgs) -> Result<Exit, CliError> {
-    let (disk, _lock) = (SystemDisk, lock_data_dir(&args.dir)?);
+    let disk = SystemDisk;
+    let _lock = lock_data_dir(&args.dir)?;
     let identity = identity::load(&disk, &args.dir);
     let had_log = matches!(&identity, Ok(Some(identity)) if identity.has_log);
-    let (identity, snapshot) = (check_identity(identity)?, verify_snapshot(&args.dir));
+    let identity = check_identity(identity)?;
+    let snapshot = verify_snapshot(&args.dir);
     let covered = snapshot.as_ref().ok().and_then(|found| Some(found.as_ref()?.last));
     let snapshot = check_snapshot(snapshot);
     let parts = [identity, snapshot, check_log(&disk, &args.dir.join(LOG_DIR), had_log, covered)];
@@ -312,8 +314,8 @@ mod tests {
 
     #[test]
     fn joined_node_is_not_reported_as_initial_member() {
-        let (node, name): (_, bitacora_types::NodeName) =
-            (RaftId::new(7), "node4".parse().unwrap());
+        let node: _ = RaftId::new(7);
+        let name: bitacora_types::NodeName = "node4".parse().unwrap();
         let url = "http://host4:5000".parse().unwrap();
         let mut identity = Identity {
             cluster: ClusterId::from_bytes([7; 16]),

@@ -39,13 +39,15 @@ Examples:
 
 /// `-h` shows the groups. `--help` adds the examples and the exit codes.
 pub(super) fn with_groups(command: Command) -> Command {
-    let (header, literal) = (command.get_styles().get_header(), command.get_styles().get_literal());
+    let header = command.get_styles().get_header();
+    let literal = command.get_styles().get_literal();
     let mut page = "{about}\n\n{usage-heading} {usage}\n".to_owned();
     // Writing to a String cannot fail.
     for (heading, names) in GROUPS {
         let _ = writeln!(page, "\n{header}{heading}:{header:#}");
         for found in names.iter().filter_map(|name| command.find_subcommand(name)) {
-            let (name, about) = (found.get_name(), found.get_about().unwrap_or_default());
+            let name = found.get_name();
+            let about = found.get_about().unwrap_or_default();
             let _ = writeln!(page, "  {literal}{name:12}{literal:#} {about}");
         }
     }

@@ -209,7 +209,8 @@ mod tests {
             }
             command.get_subcommands().for_each(|it| without_json(it, found));
         }
-        let (mut cli, mut found) = (Cli::command().disable_help_subcommand(true), Vec::new());
+        let mut cli = Cli::command().disable_help_subcommand(true);
+        let mut found = Vec::new();
         cli.build();
         without_json(&cli, &mut found);
         assert_eq!(found, ["up", "demo", "serve", "completions", "man"]);
@@ -267,7 +268,8 @@ mod tests {
 
     #[test]
     fn each_command_is_in_one_group_of_the_help() {
-        let (command, groups) = (Cli::command(), help::GROUPS);
+        let command = Cli::command();
+        let groups = help::GROUPS;
         let mut all: Vec<_> = command.get_subcommands().map(clap::Command::get_name).collect();
         let mut grouped = groups.map(|it| it.1).concat();
         all.sort_unstable();

@@ -90,7 +90,8 @@ pub fn restore(args: &RestoreArgs, stop: &StopToken) -> Result<Exit, CliError> {
         )));
     }
     let source = archive::open(&args.file, args.to.unwrap_or(Target::Latest), stop)?;
-    let (os, is_new) = (Os::system(), !args.data_dir.exists());
+    let os = Os::system();
+    let is_new = !args.data_dir.exists();
     os.disk.create_dir_all(&args.data_dir).map_err(dir_error)?;
     let _lock = os.disk.lock(&args.data_dir.join(LOCK_FILE)).map_err(dir_error)?;
     let (mut loaded, index) =
@@ -172,7 +173,8 @@ fn state_max_bytes() -> u64 {
 fn memory_bytes() -> u64 {
     let option = load::environment().into_iter().find(|it| it.0 == "BITACORA_MEMORY_MAX_BYTES");
     let option = option.and_then(|(_, value)| parse_size(&value).ok()).unwrap_or_default();
-    let (cgroup, machine) = (process::cgroup_memory_limit_bytes(), process::machine_memory_bytes());
+    let cgroup = process::cgroup_memory_limit_bytes();
+    let machine = process::machine_memory_bytes();
     memory_max_bytes(option, cgroup, machine)
 }
 
@@ -279,7 +281,8 @@ fn describe_tokens(view: &StateView, are_dropped: bool) -> String {
 /// secret.
 fn next_steps(args: &RestoreArgs, had_tokens: bool) -> String {
     let RestoreArgs { data_dir, node_id: name, advertise: url, .. } = args;
-    let (dir, listen) = (shell_quote(&data_dir.to_string_lossy()), listen_address(url));
+    let dir = shell_quote(&data_dir.to_string_lossy());
+    let listen = listen_address(url);
     let listen = shell_quote(&listen);
     let serve = format!(
         "bitacora serve --node-id {name} --data-dir {dir} --advertise {} --listen {listen}",

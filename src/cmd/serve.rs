@@ -77,7 +77,8 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
              Raise the limit (`ulimit -n`, `LimitNOFILE=`)"
         );
     }
-    let (cgroup, machine) = (process::cgroup_memory_limit_bytes(), process::machine_memory_bytes());
+    let cgroup = process::cgroup_memory_limit_bytes();
+    let machine = process::machine_memory_bytes();
     config.divide_memory(memory_max_bytes(config.limits.memory_max_bytes, cgroup, machine));
     if let Some(available) = cgroup.or(machine).filter(|it| *it < config.limits.memory_max_bytes) {
         tracing::warn!(

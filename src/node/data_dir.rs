@@ -85,12 +85,14 @@ impl Node {
             health: self.health.clone(),
             stop: self.tasks.stop_token(),
         });
-        let (disk, clock) = (self.log_disk(), self.os.clock.clone());
+        let disk = self.log_disk();
+        let clock = self.os.clock.clone();
         // Not on the runtime: while the node reads a long log, it must still serve requests.
         let open = move || bitacora_wal::open(disk, clock, &dir, &options, observer);
         let opened = self.tasks.spawn_blocking("log-open", open).await;
         let opened = opened.map_err(NodeError::Task)?.map_err(StartError::from)?;
-        let (recovered, metrics) = (&opened.recovered, &self.metrics.wal);
+        let recovered = &opened.recovered;
+        let metrics = &self.metrics.wal;
         metrics.segments.set(recovered.segments as u64);
         metrics.recovery_duration.set_duration(recovered.duration);
         metrics.torn_tail.set_bool(recovered.torn.is_some());

@@ -51,8 +51,11 @@ impl Restore for Node {
         members: &[InitialMember],
     ) -> BoxFuture<Result<Option<Identity>, String>> {
         let others = members.iter().map(|it| &it.name).filter(|it| **it != self.config.node.name);
-        let (shared, others) = (SharedDirectory::of(self), others.cloned().collect());
-        let (config, os, tasks) = (self.config.clone(), self.os.clone(), self.tasks.clone());
+        let shared = SharedDirectory::of(self);
+        let others = others.cloned().collect();
+        let config = self.config.clone();
+        let os = self.os.clone();
+        let tasks = self.tasks.clone();
         Box::pin(async move {
             let is_backup_dir = match shared {
                 Some(shared) => shared.check(others).await.map_err(|error| describe(&error))?,

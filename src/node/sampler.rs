@@ -32,7 +32,8 @@ pub(super) fn start(
     metrics: &Arc<Metrics>,
     clients: &[Worker],
 ) {
-    let (disk, clock) = (os.disk.clone(), os.clock.clone());
+    let disk = os.disk.clone();
+    let clock = os.clock.clone();
     let sampler = ResourceSampler { disk, data_dir: data_dir.to_owned(), metrics: metrics.clone() };
     let lag = |tick| measure_lag(tick, tasks.clone(), clock.clone(), metrics.clone());
     tasks.spawn("metrics-lag", OnError::Log, lag(LAG_PROBE_INTERVAL));
@@ -101,7 +102,8 @@ struct ResourceSampler {
 impl ResourceSampler {
     /// If a value cannot be read, its gauge keeps the last value.
     fn sample(&self) {
-        let (machine, state) = (&self.metrics.machine, &self.metrics.state);
+        let machine = &self.metrics.machine;
+        let state = &self.metrics.state;
         // The process first: a disk that hangs must not hide its values.
         if let Ok(usage) = process::usage() {
             machine.cpu.set(usage.cpu);

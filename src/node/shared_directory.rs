@@ -95,7 +95,8 @@ impl SharedDirectory {
         &self,
         call: impl FnOnce(&(dyn Disk + 'static), &Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, String> {
-        let (disk, path) = (self.disk.clone(), self.path.clone());
+        let disk = self.disk.clone();
+        let path = self.path.clone();
         let done = self.tasks.spawn_blocking("shared-directory", move || call(&*disk, &path)).await;
         let done = done.map_err(|failure| failure.to_string())?;
         done.map_err(|error| format!("cannot use {}: {error}", self.path.display()))

@@ -38,7 +38,8 @@ impl Notifier {
     pub(super) fn spawn(self, tasks: &Tasks) {
         let stop = tasks.stop_token();
         let task = async move {
-            let (mut last_worked, mut reported) = (Instant::now(), None);
+            let mut last_worked = Instant::now();
+            let mut reported = None;
             while stop.sleep(POLL_INTERVAL).await {
                 let (phase, status) = self.state();
                 if phase != Phase::WaitingForOthers {

@@ -53,10 +53,12 @@ fn update_expiry_metric(keyring: &Keyring, metrics: &Metrics) {
 
 /// Starts a task that reloads the files periodically.
 pub(super) fn spawn_reloader(keyring: Keyring, tasks: &Tasks, metrics: Arc<Metrics>) {
-    let (stop, reader) = (tasks.stop_token(), tasks.clone());
+    let stop = tasks.stop_token();
+    let reader = tasks.clone();
     let reload = async move {
         while stop.sleep(RELOAD_INTERVAL).await {
-            let (reads, reported) = (keyring.clone(), keyring.reload_errors());
+            let reads = keyring.clone();
+            let reported = keyring.reload_errors();
             let has_new_keys = reader.spawn_blocking("keys-read", move || reads.reload()).await;
             update_expiry_metric(&keyring, &metrics);
             if has_new_keys.unwrap_or(false) {

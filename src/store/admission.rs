@@ -44,8 +44,10 @@ impl InFlight<'_> {
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
         let Some(permit) = self.permit.take() else { return };
-        let (store, tasks) = (self.store.clone(), &self.store.inner.tasks);
-        let (stop, deadline) = (tasks.stop_token(), Instant::now() + ABANDONED_MAX);
+        let store = self.store.clone();
+        let tasks = &self.store.inner.tasks;
+        let stop = tasks.stop_token();
+        let deadline = Instant::now() + ABANDONED_MAX;
         let leadership = store.leadership();
         tasks.spawn("abandoned-write", OnError::Log, async move {
             // All branches are cancel-safe.

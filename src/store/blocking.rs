@@ -49,7 +49,8 @@ impl Store {
         deadline: Instant,
         read: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, StoreError> {
-        let (permit, store) = (permit.clone(), self.blocking());
+        let permit = permit.clone();
+        let store = self.blocking();
         let task = move || {
             // Kept to the end of the read, also if the client has gone.
             let _permit = permit;
@@ -113,7 +114,8 @@ impl Store {
         {
             return false;
         }
-        let (item, deadline) = ((key.clone(), entry.clone()), Instant::now() + STREAM_READ_TIMEOUT);
+        let item = (key.clone(), entry.clone());
+        let deadline = Instant::now() + STREAM_READ_TIMEOUT;
         self.load(budget, deadline, item)
             .await
             .is_err_and(|error| error.code() == ErrorCode::DataDamaged)
@@ -130,9 +132,12 @@ impl Store {
         T: Load<Loaded: Send> + Send + 'static,
         I: IntoIterator<Item = T>,
     {
-        let (store, budget) = (self.clone(), budget.clone());
+        let store = self.clone();
+        let budget = budget.clone();
         stream::iter(batches).then(move |batch| {
-            let (store, budget, deadline) = (store.clone(), budget.clone(), Instant::now() + STREAM_READ_TIMEOUT);
+            let store = store.clone();
+let budget = budget.clone();
+let deadline = Instant::now() + STREAM_READ_TIMEOUT;
             async move { store.run_cached_first(&budget, deadline, move |it| it.try_load(&batch)).await }
         })
     }

@@ -61,7 +61,8 @@ impl Credentials {
         if words.any(|word| TokenText::parse(word).is_ok()) {
             return Err(failed("it contains a token; name its file in token_file instead".into()));
         }
-        let (mut loaded, dir) = (Self::default(), path.parent().unwrap_or(path));
+        let mut loaded = Self::default();
+        let dir = path.parent().unwrap_or(path);
         let mut by_id = BTreeMap::<TokenId, Vec<NewToken>>::new();
         for declaration in credentials::parse(&text).map_err(failed)? {
             match resolve(disk, dir, declaration.clone()) {
@@ -91,7 +92,8 @@ impl Credentials {
         let limits: BTreeMap<_, _> = refused.chain(unusable).collect();
         let reduced = state.tokens().filter_map(|(id, token)| {
             let limit = limits.get(&token.name)?;
-            let (name, rights) = (token.name.clone(), token.rights.limited_to(limit));
+            let name = token.name.clone();
+            let rights = token.rights.limited_to(limit);
             let reduced = NewToken { id, name, hash: token.hash, rights, expiry: token.expiry };
             token.expires_unix_ms().is_none().then_some(reduced)
         });
@@ -156,7 +158,8 @@ fn resolve(disk: &dyn Disk, dir: &Path, declaration: Declaration) -> Result<NewT
     // An issued token leaves no tombstone, so a declaration could revive it.
     let text = TokenText::parse(text.trim()).ok().filter(|it| TokenId::new(it.id()).is_declared());
     let text = text.ok_or(format!("expected the output of `bitacora token generate` in {file}"))?;
-    let (id, hash) = (TokenId::new(text.id()), text.hash());
+    let id = TokenId::new(text.id());
+    let hash = text.hash();
     Ok(NewToken { id, name, hash, rights, expiry: TokenExpiry::NEVER })
 }
 
@@ -193,14 +196,17 @@ impl Store {
 
     /// What keeps this node's credentials file and the tokens of the cluster from being the same.
     pub fn credential_errors(&self) -> Vec<String> {
-        let (credentials, state) = (self.credentials(), self.inner.consensus.raft.view());
+        let credentials = self.credentials();
+        let state = self.inner.consensus.raft.view();
         credentials.file_errors().chain(credentials.differences(&state)).collect()
     }
 
     /// Starts the task that reloads the file, and declares its content while this node leads.
     pub fn spawn_credentials_task(&self, path: &Path, loaded: Credentials, tasks: &Tasks) {
         *lock(&self.inner.credentials) = Arc::new(loaded);
-        let (store, path, stop) = (self.clone(), Arc::<Path>::from(path), tasks.stop_token());
+        let store = self.clone();
+        let path = Arc::<Path>::from(path);
+        let stop = tasks.stop_token();
         let reconcile = async move {
             let mut logged = Vec::new();
             while stop.sleep(RELOAD_INTERVAL).await {
@@ -221,7 +227,8 @@ impl Store {
 
     /// Returns whether the files are the same as at the last call.
     async fn reload_credentials(&self, path: Arc<Path>) -> bool {
-        let (disk, before) = (self.inner.os.disk.clone(), self.credentials());
+        let disk = self.inner.os.disk.clone();
+        let before = self.credentials();
         let store = |loaded: Result<Credentials, String>| {
             let failed = |error| Credentials { reload_error: Some(error), ..(*before).clone() };
             *lock(&self.inner.credentials) = Arc::new(loaded.unwrap_or_else(failed));
@@ -266,7 +273,8 @@ impl Store {
         // A new leader may have the declarations in its log, but not in its state yet.
         self.confirm_leadership(deadline()).await?;
         for new in pending() {
-            let (name, old_expiry) = (new.name.clone(), self.token_expiry(whole_ms(GRACE_DEFAULT)));
+            let name = new.name.clone();
+            let old_expiry = self.token_expiry(whole_ms(GRACE_DEFAULT));
             let change = TokenChange::Declare { old_expiry, new: Box::new(new) };
             if self.change_token(change, None, Annotation::default(), deadline()).await?.1
                 == TokenOutcome::Applied

@@ -145,7 +145,8 @@ fn availability(
     members: &[MemberReport],
 ) -> Finding {
     let voters = || members.iter().filter(|member_report| member_report.member.is_voter);
-    let (all, quorum) = (voters().count(), voters().count() / 2 + 1);
+    let all = voters().count();
+    let quorum = voters().count() / 2 + 1;
     let responding = voters().filter(|voter| voter.verified_report(cluster).is_some()).count();
     if responding < quorum && voters().any(|voter| voter.has_secret_mismatch) {
         // The other nodes may be healthy, so nobody must restore a backup now.
@@ -287,7 +288,9 @@ fn no_writes(leader: &NodeName, health: &ClusterHealth) -> Finding {
 
 /// How many failures a working cluster can tolerate.
 fn fault_tolerance(health: &ClusterHealth) -> Finding {
-    let (all, well, quorum) = (health.voters.len(), health.healthy_voters, health.quorum);
+    let all = health.voters.len();
+    let well = health.healthy_voters;
+    let quorum = health.quorum;
     match health.failure_tolerance() {
         0 if all == 1 => Severity::Warning.finding(
             "single_voter",
@@ -324,7 +327,8 @@ fn even_voters(input: &DiagnosisInput<'_>) -> Option<Finding> {
     if !input.accepts_writes || all < 2 || !all.is_multiple_of(2) {
         return None;
     }
-    let (fewer, survived) = (all.saturating_sub(1), all / 2 - 1);
+    let fewer = all.saturating_sub(1);
+    let survived = all / 2 - 1;
     let failures = if survived == 1 { "failure" } else { "failures" };
     let do_they = if fewer == 1 { "does" } else { "do" };
     Some(Severity::Note.finding(
@@ -546,7 +550,8 @@ mod tests {
         let mut members = three();
         for silence in [None, Some(Duration::from_secs(9))] {
             let seen = members[2].leader_view.as_mut().unwrap();
-            (seen.liveness, seen.since_last_contact) = (Liveness::Suspect, silence);
+            seen.liveness = Liveness::Suspect;
+            seen.since_last_contact = silence;
             assert_eq!(codes(&members), [UNSAFE_NOW, ("not_replicating", Severity::Warning)]);
         }
         let unheard = diagnosis(&members).findings.pop().unwrap();
@@ -584,7 +589,8 @@ mod tests {
     fn an_empty_or_starting_voter_is_missing_but_not_a_wrong_node() {
         let waits = |why: &'static str| {
             with_report(|report| {
-                (report.cluster_id, report.raft_id) = (None, None);
+                report.cluster_id = None;
+                report.raft_id = None;
                 report.waiting_for = Some(why.to_owned());
             })
         };
@@ -598,7 +604,8 @@ mod tests {
         let mut members = three();
         let mut rejoined = member_report("n3");
         let member = Arc::make_mut(&mut rejoined.member);
-        (member.node, member.is_voter) = (RaftId::new(4), false);
+        member.node = RaftId::new(4);
+        member.is_voter = false;
         rejoined.leader_view.as_mut().unwrap().is_voter = false;
         rejoined.report.as_mut().unwrap().raft_id = Some(4);
         members[2].report = rejoined.report.clone();
@@ -610,7 +617,8 @@ mod tests {
     fn a_secret_mismatch_is_reported_without_suggesting_a_restore() {
         let mut members = three();
         for member_report in &mut members[..2] {
-            (member_report.report, member_report.has_secret_mismatch) = (silent(), true);
+            member_report.report = silent();
+            member_report.has_secret_mismatch = true;
         }
         let found = diagnose(CLUSTER, None, &members).findings;
         assert_eq!(found[0].code, "secret_mismatch");
@@ -683,7 +691,8 @@ mod tests {
         let what = |received, decoded| {
             let mut members = three();
             members[2].leader_view.as_mut().unwrap().lag_entries = VOTER_LAG_MAX_ENTRIES + 1;
-            let (total, upto) = (4 << 30, 9);
+            let total = 4 << 30;
+            let upto = 9;
             let snapshot = SnapshotProgress { upto, total, received, decoded };
             members[2].report.as_mut().unwrap().snapshot = Some(snapshot);
             let found = diagnosis(&members).findings;

@@ -224,7 +224,8 @@ impl LeaseReport {
 impl Store {
     /// Starts the task that revokes expired leases while this node leads.
     pub fn spawn_lease_expiry_task(&self, tasks: &Tasks) {
-        let (store, stop) = (self.clone(), tasks.stop_token());
+        let store = self.clone();
+        let stop = tasks.stop_token();
         let watch = async move {
             while stop.sleep(POLL_INTERVAL).await {
                 store.revoke_expired_leases(stop.clone()).await;
@@ -237,14 +238,16 @@ impl Store {
 
     /// Reports this node's deadlines to its successors, and asks its predecessors for theirs.
     fn spawn_lease_handover_task(&self, tasks: &Tasks) {
-        let (raft, own) = (self.inner.consensus.raft.clone(), self.inner.leases.clone());
+        let raft = self.inner.consensus.raft.clone();
+        let own = self.inner.leases.clone();
         let clock = self.inner.os.clock.clone();
         raft.set_lease_source(move |term, from, limit| {
             let own = Some(lock(&own)).filter(|own| own.term == term);
             own.map(|own| own.report(from, clock.monotonic()).take(limit).collect())
                 .unwrap_or_default()
         });
-        let (store, stop) = (self.clone(), tasks.stop_token());
+        let store = self.clone();
+        let stop = tasks.stop_token();
         tasks.spawn("lease-handover", OnError::StopNode, async move {
             let mut queried = None;
             while stop.sleep(POLL_INTERVAL).await {
@@ -386,7 +389,9 @@ mod tests {
 
     /// A state with one lease, which lasts 500 ms.
     fn one_lease() -> (StateView, (LeaseId, Index)) {
-        let (id, term, index) = (LeaseId::new(7).unwrap(), TERM, Index::new(1));
+        let id = LeaseId::new(7).unwrap();
+        let term = TERM;
+        let index = Index::new(1);
         let grant = TxnOp::Grant { lease: Some(id), ttl_ms: 500 };
         let command = Command::Txn(vec![grant].into());
         let origin = "node1".parse().unwrap();
@@ -417,7 +422,8 @@ mod tests {
 
     #[test]
     fn a_revocation_is_proposed_until_it_is_committed() {
-        let ((view, lease), mut deadlines) = (one_lease(), LeaseDeadlines::default());
+        let (view, lease) = one_lease();
+        let mut deadlines = LeaseDeadlines::default();
         assert_eq!(advance_to(&mut deadlines, &view, (0..500).step_by(100)), []);
         assert_eq!(advance_to(&mut deadlines, &view, [500]), [lease]);
         assert_eq!(advance_to(&mut deadlines, &view, [600]), [lease]);
@@ -428,7 +434,8 @@ mod tests {
 
     #[test]
     fn a_leader_inherits_the_rest_of_a_lease_unless_it_has_renewed_it() {
-        let ((view, lease), mut old) = (one_lease(), LeaseDeadlines::default());
+        let (view, lease) = one_lease();
+        let mut old = LeaseDeadlines::default();
         advance_to(&mut old, &view, [0, 200, 400]);
         let rest: Vec<_> = old.report(lease.0, Duration::from_millis(450)).collect();
         for (is_renewed, expired) in [(false, vec![lease]), (true, Vec::new())] {
@@ -443,14 +450,16 @@ mod tests {
 
     #[test]
     fn the_lease_clock_pauses_while_the_leader_has_no_majority() {
-        let ((view, lease), mut deadlines) = (one_lease(), LeaseDeadlines::default());
+        let (view, lease) = one_lease();
+        let mut deadlines = LeaseDeadlines::default();
         assert_eq!(advance_to(&mut deadlines, &view, [0, 100, 60_000, 60_100]), []);
         assert_eq!(advance_to(&mut deadlines, &view, [60_200]), [lease]);
     }
 
     #[test]
     fn a_lease_expires_in_time_although_heartbeats_are_rare() {
-        let ((view, lease), mut deadlines) = (one_lease(), LeaseDeadlines::default());
+        let (view, lease) = one_lease();
+        let mut deadlines = LeaseDeadlines::default();
         let rare = Duration::from_millis(500);
         deadlines.advance(&view, TERM, Duration::ZERO, rare);
         assert_eq!(deadlines.expired(&view), []);

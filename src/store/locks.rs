@@ -69,7 +69,8 @@ impl Store {
     /// # Errors
     /// [`StoreError::TxnFailed`] if there are too many keys.
     pub fn lock_queue(&self, name: &[u8]) -> Result<Vec<(Key, IndexEntry)>, StoreError> {
-        let (lock_key_range, view) = (lock_key_range(name), self.inner.consensus.raft.view());
+        let lock_key_range = lock_key_range(name);
+        let view = self.inner.consensus.raft.view();
         let mut lock_queue = Vec::new();
         for (queue_position, (key, entry)) in view.range(&lock_key_range).enumerate() {
             if queue_position >= KEYS_MAX {
@@ -95,7 +96,8 @@ impl Store {
         request: &LockRequest,
         options: WriteOptions,
     ) -> Result<(), StoreError> {
-        let (key, lease) = (request.key()?, Some(request.lease));
+        let key = request.key()?;
+        let lease = Some(request.lease);
         if request.ttl_ms.is_none() {
             self.confirm_leadership(options.deadline).await?;
             if self.get(&key, Consistency::Linearizable).value.is_some() {
@@ -134,7 +136,8 @@ impl Store {
         request: &LockRequest,
         deadline: Instant,
     ) -> Result<(Key, IndexEntry), StoreError> {
-        let (own, lease) = (request.key()?, request.lease);
+        let own = request.key()?;
+        let lease = request.lease;
         let principal = request.principal.as_ref();
         loop {
             let leadership = self.leadership();
@@ -215,7 +218,8 @@ impl Store {
         ttl_max: Duration,
         mut remaining: Duration,
     ) {
-        let (principal, lease) = (request.principal.as_ref(), request.lease);
+        let principal = request.principal.as_ref();
+        let lease = request.lease;
         loop {
             sleep(remaining / 3).await;
             let Ok(kept) = self.keep_alive_at_most(principal, lease, ttl_max) else { return };

@@ -49,7 +49,8 @@ impl Store {
         let others = member_statuses.iter().filter(|one| one.is_voter && !one.is_leader);
         let notes = others.map(describe_progress).collect();
         let health = ClusterHealth::from_members(&member_statuses);
-        let (before, after) = (health.clone(), health);
+        let before = health.clone();
+        let after = health;
         Ok(ChangePlan { change, before, after, objections, notes, ..ChangePlan::default() })
     }
 

@@ -205,7 +205,8 @@ impl Store {
     /// Gets a read index from the leader, and waits until it is applied here.
     #[tracing::instrument(name = "raft.read_barrier", skip_all)]
     async fn apply_read_index(&self, leader: &Member, deadline: Instant) -> Result<(), StoreError> {
-        let (started, raft) = (Instant::now(), &self.inner.consensus.raft);
+        let started = Instant::now();
+        let raft = &self.inner.consensus.raft;
         let index = read_index(timeout_at(deadline, raft.request_read_index(leader)).await)?;
         // The client should keep enough time to try another node.
         let deadline = deadline.min(Instant::now() + self.leader_lease());
@@ -371,7 +372,8 @@ impl Store {
             Err(ReadError::NotCached) => {}
             found => return Ok((found?, None)),
         }
-        let (keys, charged) = (keys.clone(), budget.clone());
+        let keys = keys.clone();
+        let charged = budget.clone();
         let read = move |store: &Self| {
             if !charged.has_memory() {
                 return Ok((ChangePage { next: from, ..ChangePage::default() }, None));

@@ -56,7 +56,8 @@ impl Topic {
 impl From<KeyRange> for Topic {
     /// The tree refuses empty intervals. The empty key, which never changes, stands for them.
     fn from(KeyRange { start, end }: KeyRange) -> Self {
-        let (low, high) = (Point::Key(start), end.map_or(Point::End, Point::Key));
+        let low = Point::Key(start);
+        let high = end.map_or(Point::End, Point::Key);
         if low < high { Self(Interval::new(low, high)) } else { KeyRange::single(vec![]).into() }
     }
 }
@@ -103,7 +104,8 @@ impl Registry {
         let mut steps = STEPS_MAX;
         while self.next < state.next_index() {
             if self.next == self.end {
-                (self.end, self.matched) = (state.next_index(), 0);
+                self.end = state.next_index();
+                self.matched = 0;
             }
             if !self.idle.is_empty() && self.match_entries(state, &mut steps).is_none() {
                 break;
@@ -115,7 +117,8 @@ impl Registry {
 
     /// Continues with the entries up to `end`. `None` if the steps are used up.
     fn match_entries(&mut self, state: &StateView, steps: &mut usize) -> Option<()> {
-        let (from, end) = (self.next, self.end);
+        let from = self.next;
+        let end = self.end;
         self.wake(&Topic::log(), from, steps)?;
         let Some(items) = state.recent_items(from, self.matched) else {
             // Their readers find the changes on disk.
@@ -182,7 +185,8 @@ pub struct Subscriber {
 impl Subscriber {
     /// Adds a subscription for the changes from the entry `from` on. The id must be free.
     pub fn subscribe(&mut self, id: SubscriptionId, topic: impl Into<Topic>, from: Index) {
-        let (mut registry, topic) = (self.store.registry(), topic.into());
+        let mut registry = self.store.registry();
+        let topic = topic.into();
         let topic = registry.topics.get(&topic).cloned().unwrap_or_else(|| Arc::new(topic));
         registry.topics.insert(topic.clone());
         drop(registry);
@@ -226,7 +230,8 @@ impl Subscriber {
 
     /// The index before which a subscription has no unread changes. It may be in the future.
     pub fn position(&self, id: SubscriptionId) -> Option<Index> {
-        let (registry, (_, from)) = (self.store.registry(), self.subscriptions.get(&id)?);
+        let registry = self.store.registry();
+        let (_, from) = self.subscriptions.get(&id)?;
         Some(lock(&self.inbox.ready).get(&id).copied().unwrap_or(registry.next.max(*from)))
     }
 
@@ -247,7 +252,8 @@ impl Subscriber {
 
 impl Drop for Subscriber {
     fn drop(&mut self) {
-        let (store, number) = (self.store.clone(), self.number);
+        let store = self.store.clone();
+        let number = self.number;
         let mut rest = std::mem::take(&mut self.subscriptions).into_iter();
         let mut remove_some = move || {
             let mut registry = lock(&store.inner.subscriptions);
@@ -290,7 +296,9 @@ impl Store {
 
     /// Starts the task that wakes subscribers when entries are applied.
     pub fn spawn_subscription_task(&self, tasks: &Tasks) {
-        let (store, mut applied, stop) = (self.clone(), self.watch_applied(), tasks.stop_token());
+        let store = self.clone();
+        let mut applied = self.watch_applied();
+        let stop = tasks.stop_token();
         tasks.spawn("subscriptions", OnError::StopNode, async move {
             let follow = async {
                 while applied.changed().await.is_ok() {

@@ -121,7 +121,8 @@ impl Store {
 
     /// Starts the task that removes expired tokens while this node leads.
     pub fn spawn_token_expiry_task(&self, tasks: &Tasks) {
-        let (store, stop) = (self.clone(), tasks.stop_token());
+        let store = self.clone();
+        let stop = tasks.stop_token();
         let watch = async move {
             while stop.sleep(POLL_INTERVAL).await {
                 store.record_next_expiry();

@@ -251,7 +251,8 @@ impl Store {
     ) -> Result<Undo, StoreError> {
         let charged = budget.clone();
         let plan = move |store: &Self| {
-            let (view, mut summary) = (store.view(), Summary::default());
+            let view = store.view();
+            let mut summary = Summary::default();
             let scan = RecordScan {
                 indexes: index..index.next(),
                 is_reverse: false,

@@ -131,7 +131,8 @@ impl Store {
         command: &Command,
         options: &WriteOptions,
     ) -> Result<Receipt, StoreError> {
-        let (wanted, deadline) = (self.required_acks(options.acks)?, options.deadline);
+        let wanted = self.required_acks(options.acks)?;
+        let deadline = options.deadline;
         self.check_rights(options.principal.as_ref(), command)?;
         self.require_format(command.format().max(options.annotation.format()), deadline).await?;
         if matches!(command.without_write_id(), Command::Txn(_)) {
@@ -343,7 +344,8 @@ impl Store {
             .batch_span(committed)
             .into_iter()
             .for_each(|batch| span.add_link(batch));
-        let (phases, now) = (&committed.phases, self.inner.os.clock.monotonic());
+        let phases = &committed.phases;
+        let now = self.inner.os.clock.monotonic();
         let ago = |at: Duration| now.saturating_sub(at);
         span.add_event("proposed", ago(phases.proposed_at));
         span.add_event("in the leader's log", ago(phases.appended_at));
@@ -366,7 +368,8 @@ impl Store {
         // A committed entry is on the disks of a majority, so there is nothing more to wait for.
         let Some(acks) = acks else { return Ok(0) };
         let status = self.inner.consensus.raft.status();
-        let (quorum, voters) = (status.quorum, status.voter_count());
+        let quorum = status.quorum;
+        let voters = status.voter_count();
         let wanted = match acks {
             Acks::All => return Ok(voters),
             Acks::Exactly(wanted) => wanted,
@@ -381,7 +384,8 @@ impl Store {
     fn receipt(&self, committed: CommittedProposal, trace: Option<TraceId>) -> Receipt {
         let (acks, quorum) = self.inner.consensus.raft.voter_acks(&committed);
         let CommittedProposal { position, outcome, .. } = committed;
-        let (acks, index) = (acks.into_iter().map(VoterAck::from).collect(), position.index);
+        let acks = acks.into_iter().map(VoterAck::from).collect();
+        let index = position.index;
         // A transaction may have changed no key, or have undone its own change.
         let is_put = matches!(outcome, Outcome::Put { .. });
         let revision = if is_put { index } else { self.revision_at(index) };

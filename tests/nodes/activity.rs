@@ -7,7 +7,8 @@ use support::{WAIT_TIMEOUT, eventually};
 
 #[test]
 fn a_browser_gets_the_web_ui_even_from_an_unready_node_and_curl_gets_json() {
-    let (member, mut waiting) = (Cluster::start(1, &[]), Cluster::unstarted(3, &[]));
+    let member = Cluster::start(1, &[]);
+    let mut waiting = Cluster::unstarted(3, &[]);
     waiting.nodes[0].start();
     eventually("the node listens", WAIT_TIMEOUT, || waiting.nodes[0].is_live().then_some(()));
     for node in [&member.nodes[0], &waiting.nodes[0]] {

@@ -56,7 +56,8 @@ fn a_backup_is_verified_and_restored_from_stdin_with_json_output() {
     let mut cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
     node.send(&put("/v1/kv/a", "1")).expect_status(200);
-    let (file, url) = (cluster.path().join("file"), node.url());
+    let file = cluster.path().join("file");
+    let url = node.url();
     let json = |text: &str| serde_json::from_str::<Json>(text).unwrap();
     let summary =
         json(&expect_exit(&run(&["backup", path(&file), "--url", &url, "-o", "json"]), 0).0);

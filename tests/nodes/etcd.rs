@@ -29,7 +29,8 @@ fn call_ok(node: &Node, name: &str, body: &Json) -> (Json, u64) {
 #[test]
 fn the_response_header_names_the_member_that_received_the_request() {
     let cluster = Cluster::start_three();
-    let (key, lease) = (json!({"key": b64("a")}), json!({"ID": 1}));
+    let key = json!({"key": b64("a")});
+    let lease = json!({"ID": 1});
     let election = json!({"name": b64("jobs")});
     cluster.nodes[0].send(&call("election/campaign", &election)).expect_status(200);
     for node in &cluster.nodes {

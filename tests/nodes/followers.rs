@@ -8,7 +8,8 @@ use support::http::{get, post, put};
 #[test]
 fn followers_and_learners_serve_linearizable_reads_from_their_own_state() {
     let mut cluster = Cluster::start_three();
-    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    let leader = cluster.leader();
+    let follower = cluster.followers()[0];
     let learner = add_learner(&mut cluster);
     let leader = &cluster.nodes[leader];
     for node in [follower, learner].repeat(10).into_iter().map(|at| &cluster.nodes[at]) {

@@ -50,7 +50,8 @@ fn keys_may_be_any_bytes_and_pagination_visits_all_of_them() {
         node.send(&put(format!("/v1/kv/{key}"), key)).expect_status(200);
         assert_eq!(node.send(&get(format!("/v1/kv/{key}"))).expect_status(200).text(), key);
     }
-    let (mut seen, mut cursor) = (Vec::new(), String::new());
+    let mut seen = Vec::new();
+    let mut cursor = String::new();
     while seen.len() <= keys.len() {
         let encoded: String = cursor.bytes().map(|byte| format!("%{byte:02x}")).collect();
         let page = node.send(&get(format!("/v1/kv?limit=1&cursor={encoded}"))).expect_status(200);

@@ -76,7 +76,8 @@ fn an_undo_reverts_one_write_as_a_whole_and_only_once() {
 #[test]
 fn discarded_records_are_gone_on_all_nodes_also_after_a_restart() {
     let mut cluster = Cluster::start_secured(3, &["--snapshot-entries=10"], &secret::new());
-    let (away, asked) = (cluster.followers()[0], cluster.followers()[1]);
+    let away = cluster.followers()[0];
+    let asked = cluster.followers()[1];
     let node = &cluster.nodes[asked];
     let token = create_token(node, "ana", r#""read":[""],"write":[""]"#);
     let kept = write(node, &put("/v1/kv/kept", "1"));
@@ -110,8 +111,8 @@ fn discarded_records_are_gone_on_all_nodes_also_after_a_restart() {
             json!(["discard", deleted, "admin"])
         );
         assert_eq!(node.send(&get("/v1/history/password")).field("changes"), json!([]));
-        let (at, watch) =
-            (format!("/v1/kv/password?at={leaked}"), format!("/v1/watch?from={deleted}"));
+        let at = format!("/v1/kv/password?at={leaked}");
+        let watch = format!("/v1/watch?from={deleted}");
         for request in [get(at), get(watch), get("/v1/log?since=1h"), undo(deleted)] {
             let gone = node.send(&request).expect_status(410);
             assert_eq!(

@@ -42,7 +42,8 @@ impl User {
         let _ = child.stdin.take().unwrap().write_all(stdin.as_bytes());
         let output = child.wait_with_output().unwrap();
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-        let (out, err) = (text(output.stdout), text(output.stderr));
+        let out = text(output.stdout);
+        let err = text(output.stderr);
         assert_eq!(output.status.code(), Some(expected), "{line}: {out}{err}");
         (out, err)
     }

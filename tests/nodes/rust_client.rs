@@ -41,7 +41,8 @@ fn the_log_yields_whole_records_and_a_write_is_undone_once() {
         let wrong = kv.txn(&both).await.unwrap().index;
         kv.put("other", "").await.unwrap();
         let undone = kv.undo(wrong).await.unwrap().index;
-        let (mut log, mut seen) = (kv.log("app/", wrong), Vec::new());
+        let mut log = kv.log("app/", wrong);
+        let mut seen = Vec::new();
         loop {
             match log.next().await.unwrap() {
                 LogEvent::Record(it) => seen.push((it.index, it.undoes, it.changes.len())),

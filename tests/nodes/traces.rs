@@ -35,7 +35,8 @@ fn one_write_is_one_tree_from_the_client_over_the_leader_to_every_followers_disk
     assert!(spans.iter().all(|span| span.service == "logbook" && !span.is_error), "{spans:#?}");
 
     // The request goes from the client to a follower, then to the leader.
-    let (gateway_name, leader_name) = (&gateway.name, &cluster.nodes[leader].name);
+    let gateway_name = &gateway.name;
+    let leader_name = &cluster.nodes[leader].name;
     let entry = find_one(&spans, "the request", |s| s.parent == "00f067aa0ba902b7");
     assert_eq!((&entry.node, entry.kind), (gateway_name, SpanKind::Server));
     let forward = find_one(&spans, "the way to the leader", |s| s.parent == entry.id);

@@ -14,7 +14,8 @@ fn results(response: &Response) -> Json {
 fn a_transaction_runs_one_branch_and_reports_which_on_every_node() {
     let cluster = Cluster::start_three();
     for (number, node) in cluster.nodes.iter().enumerate() {
-        let (from, to) = (format!("bank/{number}/ana"), format!("bank/{number}/luis"));
+        let from = format!("bank/{number}/ana");
+        let to = format!("bank/{number}/luis");
         node.send(&put(format!("/v1/kv/{from}"), "100")).expect_status(200);
         let transfer = json!({
             "if": [{"key": from, "value": "100"}, {"key": to, "exists": false}],

@@ -32,8 +32,10 @@ fn the_data_of_each_release_is_served_or_imported() {
     assert!(!releases.is_empty());
     for release in releases {
         let mut cluster = Cluster::unstarted(1, &[]);
-        let (node, release) = (&mut cluster.nodes[0], release.canonicalize().unwrap());
-        let (from, to) = (release.display(), node.data_dir.display());
+        let node = &mut cluster.nodes[0];
+        let release = release.canonicalize().unwrap();
+        let from = release.display();
+        let to = node.data_dir.display();
         node.shell(&format!("mkdir -p '{to}' && tar -xzf '{from}/node1.tar.gz' -C '{to}'"), 0);
         if release.ends_with("0.1.0") {
             check_format_9(cluster, &release);

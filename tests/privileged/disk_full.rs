@@ -117,9 +117,12 @@ struct Counts {
 
 impl Load {
     fn start(ports: &[u16], bytes: usize) -> Self {
-        let (stop, counts) = (Arc::new(AtomicBool::new(false)), Arc::new(Counts::default()));
+        let stop = Arc::new(AtomicBool::new(false));
+        let counts = Arc::new(Counts::default());
         let client = |number: usize| {
-            let (stop, counts, ports) = (stop.clone(), counts.clone(), ports.to_vec());
+            let stop = stop.clone();
+            let counts = counts.clone();
+            let ports = ports.to_vec();
             let thread = std::thread::Builder::new().name(format!("load-{number}"));
             let client = thread.spawn(move || {
                 let mut outcomes = Vec::new();
@@ -312,7 +315,8 @@ fn a_leader_refuses_writes_only_while_both_followers_are_low_on_space() {
     let fixture = Fixture::start(&SLOW_ELECTIONS);
     let load = Load::start(&fixture.ports(), 200);
     load.wait_for_acks(100);
-    let (leader, followers) = (fixture.cluster.leader(), fixture.cluster.followers());
+    let leader = fixture.cluster.leader();
+    let followers = fixture.cluster.followers();
     for follower in &followers {
         fixture.disks[*follower].fill(RESERVE_BYTES - 4 * MIB);
         fixture.wait_for_event(*follower, "disk_short");
@@ -357,7 +361,8 @@ fn a_node_low_on_space_trims_its_log_before_it_refuses_writes() {
 #[test]
 fn a_delete_and_a_discard_lead_out_of_disks_that_values_have_filled() {
     let fixture = Fixture::start(&[]);
-    let (node, mut value) = (&fixture.cluster.nodes[0], vec![0; 256 << 10]);
+    let node = &fixture.cluster.nodes[0];
+    let mut value = vec![0; 256 << 10];
     rand::fill(&mut value[..]);
     let write = |key| node.send(&put(format!("/v1/kv/{}/{key}", key % 4), value.clone())).status;
     let mut keys = 0..1024_u32;
@@ -459,9 +464,11 @@ fn a_node_with_a_corrupt_checkpoint_rejoins_without_a_second_copy_of_its_tables(
 #[test]
 fn a_follower_catches_up_on_more_copies_of_a_value_than_its_disk_holds() {
     let mut fixture = Fixture::start(&["--memory-max-bytes=256MiB", "--log-keep-bytes=1GiB"]);
-    let (cluster, mut value) = (&mut fixture.cluster, vec![0; 1 << 20]);
+    let cluster = &mut fixture.cluster;
+    let mut value = vec![0; 1 << 20];
     rand::fill(&mut value[..]);
-    let (leader, away) = (cluster.leader(), cluster.followers()[0]);
+    let leader = cluster.leader();
+    let away = cluster.followers()[0];
     cluster.nodes[leader].send(&put("/v1/kv/big?acks=all", value.clone())).expect_status(200);
     cluster.nodes[away].stop();
     let copy = post("/v1/txn", r#"{"then":[{"op":"update","key":"big","lease":"0"}]}"#);
@@ -517,7 +524,8 @@ fn a_burst_of_large_writes_leaves_room_for_deletes() {
     cluster.nodes[0].set_data_dir(&disk.data_dir());
     cluster.nodes[0].start();
     cluster.wait_until_ready();
-    let (node, mut value) = (&cluster.nodes[0], vec![0; 1 << 20]);
+    let node = &cluster.nodes[0];
+    let mut value = vec![0; 1 << 20];
     rand::fill(&mut value[..]);
     let write = |request: http::Request| {
         eventually("a write", LONG_TIMEOUT, || (node.send(&request).status == 200).then_some(()));

@@ -151,7 +151,8 @@ fn probe(port: u16, action: Action, timeout: &str) -> (Operation, Option<Respons
     let response = send_request(port, &request(&action, timeout)).ok();
     let return_ns = now_ns();
     let outcome = response.as_ref().and_then(|response| outcome(&action, response));
-    let (client, outcome) = (port.into(), outcome.unwrap_or(Outcome::Unknown));
+    let client = port.into();
+    let outcome = outcome.unwrap_or(Outcome::Unknown);
     (Operation { client, node: None, call_ns, return_ns, action, outcome }, response)
 }
 
@@ -242,7 +243,8 @@ impl ProbeResults {
                 probed.first_ack.get_or_insert(elapsed);
                 shared.first_ack.lock().unwrap().get_or_insert(elapsed);
             }
-            let (key, consistency) = ("register".to_owned(), Consistency::Linearizable);
+            let key = "register".to_owned();
+            let consistency = Consistency::Linearizable;
             if let Outcome::Read { .. } = probed.send(port, Action::Get { key, consistency }) {
                 probed.read += 1;
             }
@@ -421,7 +423,8 @@ fn a_follower_that_cannot_send_does_not_disrupt_the_leader() {
 fn a_bridge_node_that_sees_both_sides_keeps_writes_going() {
     let mut scenario = Scenario::start("bridge");
     let initial = scenario.wait_for_leader();
-    let (a, b) = (initial.leader, others(initial.leader)[0]);
+    let a = initial.leader;
+    let b = others(initial.leader)[0];
     scenario.network.cut_both(a, b);
     let probes = scenario.start_probes();
     let next_write = probes.first_ack();
@@ -469,7 +472,9 @@ const SECOND: Duration = Duration::from_secs(1);
 fn flap(name: &'static str, flags: &[&str]) -> u64 {
     let mut scenario = Scenario::start_with(name, 3, flags);
     let initial = scenario.wait_for_leader();
-    let (mut leader, mut led, mut dropped) = (initial.leader, vec![0; 3], 0);
+    let mut leader = initial.leader;
+    let mut led = vec![0; 3];
+    let mut dropped = 0;
     let before = scenario.load.acked();
     scenario.load.longest_pause();
     let probes = scenario.start_probes();
@@ -488,7 +493,8 @@ fn flap(name: &'static str, flags: &[&str]) -> u64 {
         // The sleep is part of the fault.
         std::thread::sleep((2 * SECOND * (round + 1)).saturating_sub(started.elapsed()));
     }
-    let (during, pause) = (scenario.load.acked() - before, scenario.load.longest_pause());
+    let during = scenario.load.acked() - before;
+    let pause = scenario.load.longest_pause();
     let (healed, current) = scenario.wait_for_recovery(Instant::now());
     scenario.finish_probes(probes);
     let elections = current.term - initial.term;
@@ -517,7 +523,8 @@ fn a_link_that_flaps_more_slowly_than_leaders_are_elected_loses_nothing() {
 
 #[test]
 fn a_remote_client_without_tls_gets_an_explicit_error() {
-    let (network, secret) = (Network::new(3), secret::new());
+    let network = Network::new(3);
+    let secret = secret::new();
     let mut cluster = Cluster::unstarted_on(&network, &STABLE_TIMEOUTS);
     for node in &mut cluster.nodes {
         node.enable_security(&secret);
@@ -601,7 +608,8 @@ fn a_stale_dns_answer_does_not_cut_off_a_follower() {
 
 #[test]
 fn up_starts_its_nodes_as_the_first_process_of_a_container() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
     let mut up = command("unshare");
     up.args(["--pid", "--fork", "--kill-child", "--mount-proc", BITACORA, "up", "--base-port"]);
     up.arg(ports.at(0).to_string()).arg("--data-dir").arg(dir.path().join("data"));

@@ -20,7 +20,8 @@ fn array_items(array: &Json) -> impl Iterator<Item = &Json> {
 #[test]
 fn activity_reports_write_timings_and_election_votes() {
     let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
-    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    let leader = cluster.leader();
+    let follower = cluster.followers()[0];
     let receipt =
         cluster.nodes[leader].send(&put("/v1/kv/a?acks=all", "1")).expect_status(200).json();
     let (write, nodes) = eventually("the follower shows the write", WAIT_TIMEOUT, || {
@@ -57,7 +58,8 @@ fn activity_reports_write_timings_and_election_votes() {
 #[test]
 fn a_node_injects_lists_and_clears_a_fault_on_a_disconnected_peer() {
     let cluster = Cluster::start(3, &[&SLOW_ELECTIONS[..], &["--enable-faults"]].concat());
-    let (gateway, other) = (&cluster.nodes[0], &cluster.nodes[2]);
+    let gateway = &cluster.nodes[0];
+    let other = &cluster.nodes[2];
     let fault = json!({"kind": "disconnect", "for": "10m"}).to_string();
     let injected =
         gateway.send(&post("/v1/faults?node=node3&timeout=30s", fault.clone())).expect_status(200);
@@ -78,7 +80,8 @@ fn a_node_injects_lists_and_clears_a_fault_on_a_disconnected_peer() {
 #[test]
 fn only_the_pages_of_members_may_use_another_node() {
     let cluster = Cluster::start_three();
-    let (node, member) = (&cluster.nodes[cluster.followers()[0]], &cluster.nodes[cluster.leader()]);
+    let node = &cluster.nodes[cluster.followers()[0]];
+    let member = &cluster.nodes[cluster.leader()];
     let page = node.send(&get("/").header("Accept", "text/html"));
     assert!(page.header("content-security-policy").unwrap().contains(&member.url()), "{page}");
     let send = |origin: &str| {

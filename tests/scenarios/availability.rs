@@ -350,7 +350,8 @@ fn a_follower_behind_the_trimmed_log_gets_a_snapshot_while_writes_continue() {
 #[ignore = "slow"]
 fn a_wiped_follower_does_not_vote_until_it_has_rejoined() {
     let mut cluster = Cluster::start_with_fast_elections();
-    let (leader, wiped) = (cluster.leader(), cluster.followers()[0]);
+    let leader = cluster.leader();
+    let wiped = cluster.followers()[0];
     let survivor = (0..3).find(|position| *position != leader && *position != wiped).unwrap();
     cluster.nodes[leader].send(&put("/v1/kv/k?acks=all", "v")).expect_status(200);
     cluster.nodes[wiped].kill();
@@ -493,7 +494,8 @@ fn flip_bit_in(dir: &Path, text: &str) {
 #[ignore = "slow"]
 fn a_leader_that_must_replicate_a_corrupt_entry_exits_and_the_cluster_continues() {
     let mut cluster = Cluster::start(3, &support::cluster::LEAST_MEMORY);
-    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    let leader = cluster.leader();
+    let follower = cluster.followers()[0];
     let marker = "a value that can be found again on disk";
     let put_marker = put("/v1/kv/marked", marker);
     let index = cluster.nodes[leader].send(&put_marker).expect_status(200).field("index");
@@ -529,7 +531,8 @@ fn a_leader_rebuilds_a_corrupt_snapshot_for_a_new_node() {
     let flags =
         [&["--snapshot-entries", "100", "--log-keep-bytes", "0"], &SLOW_ELECTIONS[..]].concat();
     let mut cluster = Cluster::start(3, &flags);
-    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    let leader = cluster.leader();
+    let follower = cluster.followers()[0];
     let marker = "a value that can be found again on disk";
     let marked = cluster.nodes[leader].send(&put("/v1/kv/marked", marker)).expect_status(200);
     let marked = marked.field("index").as_u64().unwrap();

@@ -98,7 +98,8 @@ fn no_empty_cluster_starts_beside_a_backup_that_a_listing_does_not_show() {
 #[test]
 fn a_restore_recognises_the_backup_directory_under_another_path() {
     let dir = tempfile::tempdir().unwrap();
-    let (saved, link) = (dir.path().join("saved"), dir.path().join("link"));
+    let saved = dir.path().join("saved");
+    let link = dir.path().join("link");
     fs::create_dir(&saved).unwrap();
     std::os::unix::fs::symlink(&saved, &link).unwrap();
     let back_up = format!("bitacora put a 1 && bitacora backup {}/old", path(&saved));
@@ -110,7 +111,8 @@ fn a_restore_recognises_the_backup_directory_under_another_path() {
         assert_eq!(cluster.nodes[1].send(&get("/v1/kv/a")).text(), "1");
         assert_eq!(cluster.nodes[0].log_text().contains("ignores any newer backup"), warns);
     }
-    let (file, broken) = (saved.join("old"), saved.join("old/directory"));
+    let file = saved.join("old");
+    let broken = saved.join("old/directory");
     let cluster =
         Cluster::start(1, &["--backup-dir", path(&broken), "--restore-from", path(&file)]);
     assert_eq!(cluster.nodes[0].send(&get("/v1/kv/a")).text(), "1");
@@ -119,7 +121,8 @@ fn a_restore_recognises_the_backup_directory_under_another_path() {
 #[test]
 fn an_empty_directory_that_all_nodes_share_permits_an_empty_cluster() {
     let dir = tempfile::tempdir().unwrap();
-    let (backups, link) = (dir.path().join("backups"), dir.path().join("link"));
+    let backups = dir.path().join("backups");
+    let link = dir.path().join("link");
     fs::create_dir(&backups).unwrap();
     std::os::unix::fs::symlink(&backups, &link).unwrap();
     let flags = ["--backup-dir", path(&backups), "--restore-from", path(&link)];
@@ -274,7 +277,8 @@ fn restore_alongside_old_cluster(
 #[test]
 fn no_restore_reuses_an_index_or_a_lease_of_an_earlier_cluster() {
     let mut cluster = Cluster::start(1, &[]);
-    let (file, directory) = (cluster.path().join("backup"), cluster.path().to_owned());
+    let file = cluster.path().join("backup");
+    let directory = cluster.path().to_owned();
     cluster.nodes[0].send(&put("/v1/kv/a", "1")).expect_status(200);
     expect_exit(&run(&["backup", path(&file), "--url", &cluster.nodes[0].url()]), 0);
     let acquire = |node: &Node| {
@@ -349,7 +353,8 @@ fn a_corrupt_backup_is_refused_and_restore_never_touches_a_non_empty_directory()
     let file = cluster.path().join("good");
     expect_exit(&run(&["backup", path(&file), "--url", &node.url()]), 0);
     let good = fs::read(&file).unwrap();
-    let (bad, to) = (cluster.path().join("bad"), cluster.path().join("restored"));
+    let bad = cluster.path().join("bad");
+    let to = cluster.path().join("restored");
     let refused = |bytes: &[u8], what: &str| {
         fs::write(&bad, bytes).unwrap();
         let (out, err) = expect_exit(&run(&["backup", "verify", path(&bad)]), EXIT_CORRUPT);

@@ -623,8 +623,8 @@ fn a_request_that_was_forwarded_to_another_node_or_cluster_is_refused() {
         for node in &cluster.nodes {
             let right = FakePeer::new(cluster, node);
             let me = format!("{}/{}", right.cluster, right.to.get());
-            let (misaddressed, foreign) =
-                (format!("{}/9", right.cluster), format!("{}/1", ClusterId::from_bytes([7; 16])));
+            let misaddressed = format!("{}/9", right.cluster);
+            let foreign = format!("{}/1", ClusterId::from_bytes([7; 16]));
             for addressee in [misaddressed.as_str(), &foreign, "", "nonsense"] {
                 for request in [put("/v1/kv/k", "v"), get("/v1/kv/k"), delete("/v1/kv/k")] {
                     let forwarded = request

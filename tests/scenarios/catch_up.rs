@@ -38,11 +38,15 @@ struct Load {
 impl Load {
     fn start(port: u16) -> Self {
         let next = Arc::new(AtomicU64::new(0));
-        let (acked, refused, stop) = (Arc::default(), Arc::default(), Arc::default());
+        let acked = Arc::default();
+        let refused = Arc::default();
+        let stop = Arc::default();
         let mut load = Self { acked, refused, stop, clients: Vec::new() };
         for number in 0..CLIENTS {
-            let (next, stop) = (next.clone(), load.stop.clone());
-            let (acked, refused) = (load.acked.clone(), load.refused.clone());
+            let next = next.clone();
+            let stop = load.stop.clone();
+            let acked = load.acked.clone();
+            let refused = load.refused.clone();
             let client = move || {
                 let mut connection = Connection::open(port).unwrap();
                 while !stop.load(Ordering::Relaxed) {
@@ -105,14 +109,18 @@ impl std::fmt::Display for Rate {
 
 /// Measures the rate until `done` returns true.
 fn measure_rate(load: &Load, timeout: Duration, mut done: impl FnMut() -> bool) -> Rate {
-    let (started, first) = (Instant::now(), load.acked());
+    let started = Instant::now();
+    let first = load.acked();
     let mut windows = Vec::new();
-    let (mut from, mut count) = (started, first);
+    let mut from = started;
+    let mut count = first;
     eventually("the end of a measurement", timeout, || {
-        let (now, acked) = (Instant::now(), load.acked());
+        let now = Instant::now();
+        let acked = load.acked();
         if now - from >= WINDOW {
             windows.push((acked - count) as f64 / (now - from).as_secs_f64());
-            (from, count) = (now, acked);
+            from = now;
+            count = acked;
         }
         done().then_some(())
     });
@@ -164,7 +172,8 @@ fn a_restarted_follower_catches_up_under_load() {
     let poll_interval = Duration::from_millis(50);
     let caught_up = |cluster: &Cluster| {
         let mut polled_at = Instant::now();
-        let (leader, follower) = (&cluster.nodes[leader], &cluster.nodes[follower]);
+        let leader = &cluster.nodes[leader];
+        let follower = &cluster.nodes[follower];
         measure_rate(&load, CATCH_UP_TIMEOUT, || {
             if polled_at.elapsed() < poll_interval {
                 return false;

@@ -93,13 +93,15 @@ fn a_star_is_applied_after_the_names_that_it_must_not_affect() {
 fn a_declaration_that_only_a_follower_has_keeps_no_watch_open() {
     let mut setup = Setup::start(2);
     for at in 0..2 {
-        let (file, node) = (setup.write(&format!("{at}.toml"), ""), &mut setup.cluster.nodes[at]);
+        let file = setup.write(&format!("{at}.toml"), "");
+        let node = &mut setup.cluster.nodes[at];
         node.kill();
         node.set_flag("--credentials-file", file.to_str().unwrap());
         node.start();
     }
     setup.cluster.wait_until_ready();
-    let (leader, follower) = (setup.cluster.leader(), setup.cluster.followers()[0]);
+    let leader = setup.cluster.leader();
+    let follower = setup.cluster.followers()[0];
     let node = &setup.cluster.nodes[follower];
     let connection = Connection::open_tls(node.port, &setup.client("app")).unwrap();
     let watch = get("/v1/watch?prefix=a");
@@ -135,7 +137,8 @@ fn a_client_certificate_never_authenticates_a_node() {
 #[test]
 fn foreign_and_expired_certificates_are_refused_with_the_reason() {
     let setup = Setup::start(1);
-    let (node, now) = (&setup.cluster.nodes[0], SystemTime::now());
+    let node = &setup.cluster.nodes[0];
+    let now = SystemTime::now();
     for version in [&TLS12, &TLS13] {
         let read =
             |client| send(node, &setup.tls(version, client), &get("/v1/kv")).map(|it| it.status);
@@ -183,7 +186,8 @@ fn wait_for_finding(node: &Node, words: &str) {
 #[ignore = "slow"]
 fn an_authority_counts_only_while_it_is_valid_also_for_open_connections() {
     let setup = Setup::start(1);
-    let (node, now) = (&setup.cluster.nodes[0], SystemTime::now());
+    let node = &setup.cluster.nodes[0];
+    let now = SystemTime::now();
     let [expired, brief] = [("expired", now - HOUR), ("brief", now + Duration::from_secs(10))]
         .map(|(name, expires)| Authority::root(name, expires, &rcgen::PKCS_ECDSA_P256_SHA256));
     setup.write("ca.pem", &[&expired, &brief, &setup.authority].map(|it| it.0.pem()).concat());
@@ -201,7 +205,8 @@ fn an_authority_counts_only_while_it_is_valid_also_for_open_connections() {
 #[test]
 fn a_listed_certificate_that_is_no_authority_issues_no_others() {
     let setup = Setup::start(1);
-    let (node, expires) = (&setup.cluster.nodes[0], SystemTime::now() + YEAR);
+    let node = &setup.cluster.nodes[0];
+    let expires = SystemTime::now() + YEAR;
     let mut params = Authority::params("client", expires);
     params.is_ca = IsCa::ExplicitNoCa;
     let listed = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
@@ -215,7 +220,8 @@ fn a_listed_certificate_that_is_no_authority_issues_no_others() {
 #[test]
 fn the_whole_chain_is_checked_and_an_expired_one_never_replaces_a_valid_one() {
     let setup = Setup::start(1);
-    let (node, now) = (&setup.cluster.nodes[0], SystemTime::now());
+    let node = &setup.cluster.nodes[0];
+    let now = SystemTime::now();
     for (expires, finding) in [
         (now - HOUR, "server.pem has expired"),
         (now + HOUR * 80, "a certificate in tls_cert expires in 3 days"),
@@ -245,7 +251,8 @@ fn a_missing_file_is_reported_and_the_others_are_still_reloaded() {
 #[test]
 fn p521_and_a_self_signed_certificate_are_accepted_as_by_etcd() {
     let setup = Setup::start(1);
-    let (node, expires) = (&setup.cluster.nodes[0], SystemTime::now() + YEAR);
+    let node = &setup.cluster.nodes[0];
+    let expires = SystemTime::now() + YEAR;
     let p521 = Authority::root("p521", expires, &rcgen::PKCS_ECDSA_P521_SHA512);
     let [listed, unlisted] = [(); 2].map(|()| {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512).unwrap();

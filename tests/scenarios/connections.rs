@@ -151,7 +151,8 @@ fn open_busy_connection(port: u16) -> Option<Connection> {
 fn at_the_connection_limit_clients_get_503_and_peers_still_connect() {
     const MAX: usize = 24;
     let cluster = Cluster::start_with_sockets(3, MAX);
-    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    let leader = cluster.leader();
+    let follower = cluster.followers()[0];
     let node = &cluster.nodes[leader];
     // One at a time: two requests that compete for the last socket may both be refused.
     let busy: Vec<_> = (0..MAX).map_while(|_| open_busy_connection(node.port)).collect();
@@ -268,7 +269,8 @@ fn graceful_shutdown_drains_in_flight_requests_and_exits_in_time() {
         cluster.nodes[leader].start();
         cluster.wait_until_ready();
     }
-    let (reason, refused) = (load.unknown_reasons(), load.refusal_reasons());
+    let reason = load.unknown_reasons();
+    let refused = load.refusal_reasons();
     assert!(!refused.contains_key("no_leader"), "{refused:?}");
     // `finish` checks every response: a refused client was told that its write was not applied.
     let writes = load.finish();

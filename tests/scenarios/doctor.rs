@@ -235,7 +235,8 @@ fn serve_as_older_version(listener: &TcpListener, heartbeat: &str) {
 fn doctor_falls_back_to_the_heartbeat_of_an_older_version() {
     let mut cluster = Cluster::start_with_fast_elections();
     let at = cluster.followers()[0];
-    let (name, port) = (cluster.nodes[at].name.clone(), cluster.nodes[at].port);
+    let name = cluster.nodes[at].name.clone();
+    let port = cluster.nodes[at].port;
     let mut heartbeat = cluster.nodes[at].heartbeat();
     heartbeat["version"] = "0.0.1".into();
     heartbeat.as_object_mut().unwrap().remove("raft_id");
@@ -274,9 +275,11 @@ fn the_root_endpoint_links_to_existing_routes() {
 #[ignore = "slow"]
 fn a_transfer_dry_run_reports_whether_the_target_is_eligible() {
     let mut cluster = Cluster::start_three();
-    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let leader = cluster.leader();
+    let followers = cluster.followers();
     let name = |at: usize| cluster.nodes[at].name.clone();
-    let (eligible, hung) = (name(followers[0]), name(followers[1]));
+    let eligible = name(followers[0]);
+    let hung = name(followers[1]);
     let dry_run = |cluster: &Cluster, to: &str| {
         run_cli(&["cluster", "transfer", to, "--dry-run"], &[&cluster.nodes[leader]])
     };

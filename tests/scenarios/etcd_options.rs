@@ -59,14 +59,16 @@ fn a_write_is_limited_by_what_it_returns_and_not_by_what_it_scans() {
         last_range(client.call("KV/Txn", &request).unwrap())
     };
     assert_eq!(write_and_read("q/a", RangeRequest { count_only: true, ..queue() }).count, 11_001);
-    let (sort_target, sort_order) = (SortTarget::Create.into(), SortOrder::Descend.into());
+    let sort_target = SortTarget::Create.into();
+    let sort_order = SortOrder::Descend.into();
     let newest =
         write_and_read("q/b", RangeRequest { sort_target, sort_order, limit: 1, ..queue() });
     assert_eq!((&*newest.kvs[0].key, newest.more), (&b"q/b"[..], true));
 
     let large = vec![1; 1_400_000];
     client.call::<PutResponse>("KV/Put", &put("large", &large)).unwrap();
-    let (key, target) = (b"large".to_vec(), CompareTarget::Value.into());
+    let key = b"large".to_vec();
+    let target = CompareTarget::Value.into();
     let is_unchanged = Compare { key: key.clone(), target, value: large, ..Compare::default() };
     let get = RequestRange(RangeRequest { key, ..RangeRequest::default() });
     let swap = txn([get.clone(), get, RequestPut(put("large", b""))]);
@@ -117,7 +119,8 @@ fn the_keep_alives_of_a_stream_share_confirmations_of_leadership() {
     let mut client = Client::connect(cluster.nodes[cluster.followers()[0]].port);
     let grant = LeaseGrantRequest { ttl: 600, id: -7 };
     client.call::<LeaseGrantResponse>("Lease/LeaseGrant", &grant).unwrap();
-    let (before, mut stream) = (barriers(), client.start_call("Lease/LeaseKeepAlive"));
+    let before = barriers();
+    let mut stream = client.start_call("Lease/LeaseKeepAlive");
     (-1000..1000).for_each(|id| stream.send(&LeaseRequest { id, keys: false }, false));
     for id in -1000..1000 {
         let response: LeaseGrantResponse = stream.next().unwrap();
@@ -125,8 +128,8 @@ fn the_keep_alives_of_a_stream_share_confirmations_of_leadership() {
     }
     assert!(barriers() - before < 200.0, "{} confirmations", barriers() - before);
     // Padding, which costs a client nothing if it is compressed, ends a batch too.
-    let (before, padded) =
-        (barriers(), WatchResponse { cancel_reason: "x".repeat(40_000), ..Default::default() });
+    let before = barriers();
+    let padded = WatchResponse { cancel_reason: "x".repeat(40_000), ..Default::default() };
     (0..10).for_each(|_| stream.send(&padded, false));
     (0..10).for_each(|_| _ = stream.next::<LeaseGrantResponse>().unwrap());
     assert!(barriers() - before >= 5.0, "{} confirmations", barriers() - before);

@@ -20,7 +20,8 @@ use support::http::{DEFAULT_TIMEOUT, JsonStream, StreamItem, get, post, put};
 const MESSAGE_MAX_BYTES: usize = 4 << 20;
 
 fn prefix(name: &str) -> WatchCreateRequest {
-    let (key, range_end) = (format!("{name}/").into(), format!("{name}0").into());
+    let key = format!("{name}/").into();
+    let range_end = format!("{name}0").into();
     WatchCreateRequest { key, range_end, prev_kv: true, ..WatchCreateRequest::default() }
 }
 

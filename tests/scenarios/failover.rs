@@ -38,7 +38,8 @@ fn wait_until_caught_up(cluster: &Cluster, node: usize) {
 
 fn report(what: &str, times: &mut [Duration]) -> Duration {
     let median = median(times);
-    let (first, last) = (times.first().unwrap(), times.last().unwrap());
+    let first = times.first().unwrap();
+    let last = times.last().unwrap();
     eprintln!("{what}: median {median:.0?}, {first:.0?} to {last:.0?}, {} rounds", times.len());
     median
 }
@@ -50,7 +51,8 @@ fn no_acknowledged_write_is_lost_or_duplicated_when_the_leader_is_killed_under_l
     let mut cluster = start();
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
     let load = WriteLoad::start("kill", &ports, CLIENTS);
-    let (mut failovers, mut recoveries) = (Vec::new(), Vec::new());
+    let mut failovers = Vec::new();
+    let mut recoveries = Vec::new();
     for round in 0..rounds {
         wait_for_traffic(&load, &format!("before kill {round}"));
         let leader = cluster.leader();
@@ -122,11 +124,12 @@ fn every_acknowledged_write_is_on_all_nodes_after_all_were_killed_at_once_under_
 #[test]
 fn a_lost_peer_and_a_lost_majority_are_logged_once_and_so_is_their_return() {
     let mut cluster = Cluster::start(3, &["--log-level", "info,bitacora=debug"]);
-    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let leader = cluster.leader();
+    let followers = cluster.followers();
     let lines = |cluster: &Cluster, event: &str| {
         eventually(&format!("the leader logs {event}"), WAIT_TIMEOUT, || {
-            let (text, event) =
-                (cluster.nodes[leader].log_text(), format!("\"event\":\"{event}\""));
+            let text = cluster.nodes[leader].log_text();
+            let event = format!("\"event\":\"{event}\"");
             let lines = text.lines().filter(|line| line.contains(&event)).map(str::to_owned);
             Some(lines.collect::<Vec<_>>()).filter(|lines| !lines.is_empty())
         })

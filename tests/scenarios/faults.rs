@@ -140,7 +140,8 @@ fn an_invalid_fault_is_refused_and_not_injected() {
 fn a_disconnected_leader_refuses_requests_is_replaced_and_heals_when_the_fault_expires() {
     let cluster = start_with_stable_leader();
     let old = cluster.leader();
-    let (node, newest) = (&cluster.nodes[old], term(&cluster.nodes[old]).unwrap());
+    let node = &cluster.nodes[old];
+    let newest = term(&cluster.nodes[old]).unwrap();
     node.send(&put("/v1/kv/k?acks=all", "before")).expect_status(200);
     let via = &cluster.nodes[cluster.followers()[0]];
     let (code, output) = fault(via, &["disconnect", "leader", "--for", "10m"]);
@@ -169,7 +170,8 @@ fn a_disconnected_leader_refuses_requests_is_replaced_and_heals_when_the_fault_e
     assert!(status_text.contains("fault injection is enabled"), "{status_text}");
 
     // A fault of the same kind replaces the earlier one. This one ends soon.
-    let (duration, started) = (Duration::from_secs(1), Instant::now());
+    let duration = Duration::from_secs(1);
+    let started = Instant::now();
     inject(node, json!({ "kind": "disconnect", "for": "1s" })).expect_status(200);
     wait_until_healed(node);
     assert!(started.elapsed() >= duration, "it ended too early: {:?}", started.elapsed());
@@ -187,7 +189,8 @@ fn a_disconnected_leader_refuses_requests_is_replaced_and_heals_when_the_fault_e
 fn a_disconnected_follower_lags_forwards_nothing_and_is_healed_manually() {
     let cluster = start_with_stable_leader();
     let at = cluster.followers()[0];
-    let (node, leader) = (&cluster.nodes[at], &cluster.nodes[cluster.leader()]);
+    let node = &cluster.nodes[at];
+    let leader = &cluster.nodes[cluster.leader()];
     inject(node, json!({ "kind": "disconnect", "for": "10m" })).expect_status(200);
     let receipt = leader.send(&put("/v1/kv/k", "v")).expect_status(200).field("acks");
     let ack = receipt.as_array().unwrap().iter().find(|ack| ack["node"] == *node.name).unwrap();
@@ -207,9 +210,11 @@ fn a_disconnected_follower_lags_forwards_nothing_and_is_healed_manually() {
 fn one_way_and_single_peer_faults_do_not_affect_other_links() {
     let cluster = start_with_fast_elections();
     let old = cluster.leader();
-    let (node, newest) = (&cluster.nodes[old], term(&cluster.nodes[old]).unwrap());
+    let node = &cluster.nodes[old];
+    let newest = term(&cluster.nodes[old]).unwrap();
     let [one, other] = cluster.followers()[..] else { panic!("two followers") };
-    let (one, other) = (&cluster.nodes[one], &cluster.nodes[other]);
+    let one = &cluster.nodes[one];
+    let other = &cluster.nodes[other];
 
     // Block messages from the leader to one follower. The other follower still makes a majority.
     let cut = json!({ "kind": "disconnect", "for": "1m", "peer": one.name, "direction": "out" });
@@ -227,7 +232,8 @@ fn one_way_and_single_peer_faults_do_not_affect_other_links() {
 
     // Block only the leader's outgoing messages: it learns that another leader was elected.
     let leads = cluster.leader();
-    let (node, newest) = (&cluster.nodes[leads], newest.max(term(&cluster.nodes[leads]).unwrap()));
+    let node = &cluster.nodes[leads];
+    let newest = newest.max(term(&cluster.nodes[leads]).unwrap());
     inject(node, json!({ "kind": "disconnect", "for": "1m", "direction": "out" }))
         .expect_status(200);
     wait_for_new_leader(&cluster, leads, newest);
@@ -240,7 +246,8 @@ fn one_way_and_single_peer_faults_do_not_affect_other_links() {
     // Block only incoming messages: the leader sends heartbeats but receives no response. It must
     // refuse writes, and must not delay the election of another leader for long.
     let leads = cluster.leader();
-    let (node, newest) = (&cluster.nodes[leads], term(&cluster.nodes[leads]).unwrap());
+    let node = &cluster.nodes[leads];
+    let newest = term(&cluster.nodes[leads]).unwrap();
     inject(node, json!({ "kind": "disconnect", "for": "1m", "direction": "in" }))
         .expect_status(200);
     eventually("a leader that receives nothing refuses writes", WAIT_TIMEOUT, || {
@@ -350,7 +357,8 @@ fn leadership_transfers_to_a_named_voter_that_responds_slowly() {
 fn a_pause_stalls_the_whole_process_until_it_expires() {
     let cluster = start_with_fast_elections();
     let at = cluster.leader();
-    let (node, newest) = (&cluster.nodes[at], term(&cluster.nodes[at]).unwrap());
+    let node = &cluster.nodes[at];
+    let newest = term(&cluster.nodes[at]).unwrap();
     let pid = node.pid();
     let started = Instant::now();
     let duration = Duration::from_secs(8);

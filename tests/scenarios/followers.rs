@@ -21,8 +21,8 @@ fn requests(node: &Node, route: &str) -> f64 {
 #[test]
 fn a_follower_that_lags_refuses_linearizable_reads_with_a_retryable_error() {
     let cluster = Cluster::start(3, &["--enable-faults"]);
-    let (leader, follower) =
-        (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.followers()[0]]);
+    let leader = &cluster.nodes[cluster.leader()];
+    let follower = &cluster.nodes[cluster.followers()[0]];
     inject(follower, &json!({ "kind": "slow-disk", "for": "1m", "delay": "10s" }));
     // The leader sends no more entries while too many wait for the disk.
     let refused = eventually("the follower lags", WAIT_TIMEOUT, || {
@@ -41,7 +41,8 @@ fn a_follower_that_lags_refuses_linearizable_reads_with_a_retryable_error() {
 fn requests_that_arrive_together_share_messages_to_the_leader() {
     const CLIENTS: u32 = 32;
     let mut cluster = Cluster::start_three();
-    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    let leader = cluster.leader();
+    let follower = cluster.followers()[0];
     let open = |_| {
         let mut connection = Connection::open(cluster.nodes[follower].port).unwrap();
         connection.exchange(&get("/livez")).unwrap().expect_status(200);
@@ -69,8 +70,8 @@ fn requests_that_arrive_together_share_messages_to_the_leader() {
 #[test]
 fn a_follower_that_lags_refuses_an_etcd_snapshot() {
     let cluster = Cluster::start(3, &["--enable-faults"]);
-    let (leader, follower) =
-        (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.followers()[0]]);
+    let leader = &cluster.nodes[cluster.leader()];
+    let follower = &cluster.nodes[cluster.followers()[0]];
     inject(follower, &json!({ "kind": "slow-disk", "for": "1m", "delay": "10s" }));
     eventually("the follower lags", WAIT_TIMEOUT, || {
         leader.send(&put("/v1/kv/a", vec![b'v'; MIB])).expect_status(200);
@@ -92,7 +93,8 @@ fn only_nodes_may_forward_proposals() {
 fn a_learner_that_lacks_a_few_large_entries_is_not_promoted_and_shows_its_progress() {
     let mut cluster = Cluster::start_three();
     let learner = add_learner(&mut cluster);
-    let (leader, learner) = (&cluster.nodes[cluster.leader()], &cluster.nodes[learner]);
+    let leader = &cluster.nodes[cluster.leader()];
+    let learner = &cluster.nodes[learner];
     inject(learner, &json!({ "kind": "slow-disk", "for": "5m", "delay": "10s" }));
     let promote = post("/v1/cluster/members/node4/promote?dry_run=true", "");
     let catch_up = eventually("the learner is behind", WAIT_TIMEOUT, || {
@@ -116,7 +118,8 @@ fn a_hung_leader_leaves_only_a_few_writes_with_unknown_outcomes() {
     const AT_THE_LEADER: usize = 11;
     let mut cluster = Cluster::start_with_fast_elections();
     // One follower becomes the leader, the other forwards to it.
-    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let leader = cluster.leader();
+    let followers = cluster.followers();
     cluster.nodes[leader].pause();
     let write = &put("/v1/kv/k?timeout=20s", vec![b'x'; 1_500_000]).timeout(WAIT_TIMEOUT);
     std::thread::scope(|scope| {

@@ -10,7 +10,8 @@ use support::{WAIT_TIMEOUT, consistently, eventually};
 #[test]
 fn a_read_that_would_exceed_max_staleness_becomes_linearizable() {
     let mut cluster = Cluster::start_three();
-    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    let leader = cluster.leader();
+    let follower = cluster.followers()[0];
     cluster.nodes[leader].send(&put("/v1/kv/k", "v")).expect_status(200);
     cluster.wait_all_caught_up();
     let read_at_follower = |cluster: &Cluster, query: &str| {
@@ -54,7 +55,8 @@ fn an_invalid_staleness_bound_is_refused() {
 #[test]
 fn a_log_tail_with_max_staleness_survives_the_leader_stepping_down() {
     let cluster = Cluster::start_three();
-    let (leader, next) = (cluster.leader(), cluster.followers()[0]);
+    let leader = cluster.leader();
+    let next = cluster.followers()[0];
     let node = &cluster.nodes[leader];
     node.send(&put("/v1/kv/k", "v")).expect_status(200);
     let mut log = Connection::open(node.port).unwrap();

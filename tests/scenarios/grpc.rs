@@ -73,8 +73,8 @@ fn shutdown_ends_streams_with_unavailable() {
     let mut client = Client::connect(cluster.nodes[0].port);
     let grant = LeaseGrantRequest { ttl: 60, id: 7 };
     client.call::<LeaseGrantResponse>("Lease/LeaseGrant", &grant).unwrap();
-    let (mut watches, mut leases) =
-        (client.start_call("Watch/Watch"), client.start_call("Lease/LeaseKeepAlive"));
+    let mut watches = client.start_call("Watch/Watch");
+    let mut leases = client.start_call("Lease/LeaseKeepAlive");
     assert!(watch(&mut watches, "a", 0).created);
     for (id, ttl) in [(7, 60), (8, 0), (7, 60)] {
         leases.send(&LeaseRequest { id, keys: false }, false);
@@ -93,7 +93,8 @@ fn shutdown_ends_streams_with_unavailable() {
 fn a_grpc_client_needs_tls_and_a_token() {
     let secret = secret::new();
     let cluster = Cluster::start_secured(1, &SLOW_ELECTIONS, &secret);
-    let (port, trust) = (cluster.nodes[0].port, secret::tls_client_config(&secret));
+    let port = cluster.nodes[0].port;
+    let trust = secret::tls_client_config(&secret);
     let rights = r#"{"name":"app","read":["app/"],"write":["app/"]}"#;
     let token =
         cluster.nodes[0].send(&post("/v1/tokens", rights)).expect_status(200).field("token");
@@ -109,8 +110,8 @@ fn a_grpc_client_needs_tls_and_a_token() {
     assert_eq!(denied.0, 7);
 
     // These calls begin while the token is valid.
-    let (mut late, mut leases) =
-        (client.start_call("KV/Range"), client.start_call("Lease/LeaseKeepAlive"));
+    let mut late = client.start_call("KV/Range");
+    let mut leases = client.start_call("Lease/LeaseKeepAlive");
     leases.send(&LeaseRequest::default(), false);
     leases.next::<LeaseGrantResponse>().unwrap();
     cluster.nodes[0].send(&delete("/v1/tokens/app")).expect_status(200);
@@ -240,7 +241,8 @@ fn acquire_native_lock(node: &Node) -> support::http::Response {
 #[test]
 fn etcd_and_native_locks_exclude_each_other_across_a_failover() {
     let mut cluster = Cluster::start_with_fast_elections();
-    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    let leader = cluster.leader();
+    let follower = cluster.followers()[0];
     let mut client = Client::connect(cluster.nodes[follower].port);
     let native = acquire_native_lock(&cluster.nodes[leader]).expect_status(200).field("key");
     let gives_up = enqueue_for_lock(&mut client, 1, 1);
@@ -320,8 +322,8 @@ fn an_observer_of_an_election_gets_each_leader_and_each_of_its_values() {
     [1, 2].into_iter().for_each(|lease| grant(&mut client, lease));
     let won: CampaignResponse =
         client.call("Election/Campaign", &candidate("jobs", 1, "a")).unwrap();
-    let (mut second, mut seen) =
-        (client.start_call("Election/Campaign"), client.start_call("Election/Observe"));
+    let mut second = client.start_call("Election/Campaign");
+    let mut seen = client.start_call("Election/Observe");
     second.send(&candidate("jobs", 2, "d"), true);
     seen.send(&name, true);
     let mut next = || seen.next::<LeaderResponse>().unwrap().kv.unwrap().value;
@@ -356,7 +358,8 @@ fn a_stream_whose_watches_fill_the_memory_ends_with_a_status_that_clients_retry(
 #[test]
 fn the_largest_value_needs_at_most_three_round_trips_for_flow_control() {
     let cluster = Cluster::start(1, &[]);
-    let (mut connection, mut head) = (open_raw_http2(cluster.nodes[0].port), [0; 9]);
+    let mut connection = open_raw_http2(cluster.nodes[0].port);
+    let mut head = [0; 9];
     connection.read_exact(&mut head).unwrap();
     let mut settings = vec![0; head[2].into()];
     connection.read_exact(&mut settings).unwrap();

@@ -36,7 +36,8 @@ fn wait_for_traffic(load: &WriteLoad, what: &str) {
 
 fn report(what: &str, times: &mut [Duration]) -> Duration {
     let median = median(times);
-    let (first, last) = (times.first().unwrap(), times.last().unwrap());
+    let first = times.first().unwrap();
+    let last = times.last().unwrap();
     eprintln!("{what}: median {median:.1?}, {first:.1?} to {last:.1?}, {} rounds", times.len());
     median
 }
@@ -51,10 +52,13 @@ fn sigterm_under_load_transfers_leadership_and_no_request_fails() {
     let rounds = count_from_environment("BITACORA_TEST_TRANSFERS", 3);
     let mut cluster = Cluster::start(3, &KEEP_ALL);
     let load = WriteLoad::with_timeout("20s", "handover", &ports(&cluster), CLIENTS);
-    let (mut pauses, mut baseline, mut shutdowns) = (Vec::new(), Vec::new(), Vec::new());
+    let mut pauses = Vec::new();
+    let mut baseline = Vec::new();
+    let mut shutdowns = Vec::new();
     for round in 0..rounds {
         wait_for_traffic(&load, &format!("before transfer {round}"));
-        let (leader, term) = (cluster.leader(), load.newest_term());
+        let leader = cluster.leader();
+        let term = load.newest_term();
         load.longest_pause();
         wait_for_traffic(&load, "without any fault");
         baseline.push(load.longest_pause());
@@ -72,7 +76,8 @@ fn sigterm_under_load_transfers_leadership_and_no_request_fails() {
         cluster.wait_until_ready();
     }
     wait_for_traffic(&load, "after the last transfer");
-    let (mut refused, mut unknown) = (load.refusal_reasons(), load.unknown_reasons());
+    let mut refused = load.refusal_reasons();
+    let mut unknown = load.unknown_reasons();
     let writes = load.finish();
     check_history(&cluster, writes);
     eprintln!("refused: {refused:?}, unknown: {unknown:?}");
@@ -108,7 +113,8 @@ fn requests_on_open_connections_survive_a_leadership_transfer() {
     cluster.nodes[leader].process.as_ref().unwrap().signal(Signal::TERM);
     // The leader serves requests, itself or through its successor, until its last response on a
     // connection announces the end.
-    let (mut number, mut is_closed) = (0, false);
+    let mut number = 0;
+    let mut is_closed = false;
     eventually(
         "leadership has moved and the leader has closed the connection",
         WAIT_TIMEOUT,
@@ -151,7 +157,8 @@ fn requests_on_open_connections_survive_a_leadership_transfer() {
 fn leadership_does_not_go_to_a_node_that_has_just_died() {
     let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
     cluster.wait_all_caught_up();
-    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let leader = cluster.leader();
+    let followers = cluster.followers();
     let [dead, alive] = [0, 1].map(|at| cluster.nodes[followers[at]].name.clone());
     let peer = format!("peer=\"{dead}\"");
     let missed =
@@ -174,7 +181,8 @@ fn failover_times(flags: &[&str], rounds: usize) -> Vec<Duration> {
     let mut failover_times = Vec::new();
     for round in 0..rounds {
         wait_for_traffic(&load, &format!("before death {round}"));
-        let (leader, term) = (cluster.leader(), load.newest_term());
+        let leader = cluster.leader();
+        let term = load.newest_term();
         let killed = Instant::now();
         cluster.nodes[leader].kill();
         let acked = eventually("another node acknowledges a write", WAIT_TIMEOUT, || {
@@ -192,7 +200,8 @@ fn failover_times(flags: &[&str], rounds: usize) -> Vec<Duration> {
 fn followers_replace_a_crashed_leader_early_even_on_a_slow_network() {
     let timers = ["--election-timeout-min", "60s", "--election-timeout-max", "120s"];
     let mut cluster = Cluster::start(3, &[&timers[..], &["--enable-faults"]].concat());
-    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let leader = cluster.leader();
+    let followers = cluster.followers();
     cluster.nodes[leader].send(&put("/v1/kv/k?acks=all&timeout=20s", "before")).expect_status(200);
     let peer = &cluster.nodes[followers[1]].name;
     let fault = format!(r#"{{"kind":"slow-peer","for":"5m","delay":"100ms","peer":"{peer}"}}"#);
@@ -265,7 +274,8 @@ fn a_hung_leader_with_open_connections_is_replaced_after_the_election_timeout() 
 #[test]
 fn a_read_forwarded_to_a_hung_leader_is_retried_on_the_next_leader() {
     let mut cluster = Cluster::start_with_fast_elections();
-    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let leader = cluster.leader();
+    let followers = cluster.followers();
     cluster.nodes[leader].send(&put("/v1/kv/k?acks=all", "1")).expect_status(200);
     cluster.nodes[leader].pause();
     // The followers have not missed the leader yet: the read goes to the hung leader first.
@@ -278,8 +288,10 @@ fn a_read_forwarded_to_a_hung_leader_is_retried_on_the_next_leader() {
 #[test]
 fn a_voter_that_hangs_is_not_the_first_choice_for_a_successor() {
     let mut cluster = Cluster::start_three();
-    let (leader, followers) = (cluster.leader(), cluster.followers());
-    let (hung, other) = (followers[0], followers[1]);
+    let leader = cluster.leader();
+    let followers = cluster.followers();
+    let hung = followers[0];
+    let other = followers[1];
     cluster.nodes[leader].send(&put("/v1/kv/k?acks=all", "1")).expect_status(200);
     // For a moment, the leader still considers this node responsive.
     cluster.nodes[hung].pause();
@@ -323,7 +335,8 @@ fn a_leader_does_not_redirect_to_a_successor_that_would_redirect_back() {
 fn a_slow_successor_can_take_over_while_the_old_leader_drains() {
     let mut cluster = Cluster::start(3, &["--enable-faults"]);
     cluster.wait_all_caught_up();
-    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let leader = cluster.leader();
+    let followers = cluster.followers();
     // The successor syncs its own vote first, which takes longer than a transfer may take.
     let slow = r#"{"kind":"slow-disk","for":"1m","delay":"2500ms"}"#;
     for follower in &followers {

@@ -83,7 +83,8 @@ fn slow_writes_do_not_extend_leases_that_expire_together() {
         history["changes"][0]["time_ms"].as_u64().unwrap()
     };
     let expired_ms: Vec<_> = (1..=600).step_by(50).map(expired_ms).collect();
-    let (first, last) = (expired_ms.iter().min().unwrap(), expired_ms.iter().max().unwrap());
+    let first = expired_ms.iter().min().unwrap();
+    let last = expired_ms.iter().max().unwrap();
     assert!(first < last, "they expired in one entry");
     assert!(last - first < 10_000, "the last ones got their TTL twice: {first} to {last}");
 }
@@ -112,7 +113,8 @@ fn a_new_leader_resets_each_lease_to_its_full_ttl() {
 #[test]
 fn a_lease_survives_quorum_loss() {
     let mut cluster = Cluster::start_three();
-    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let leader = cluster.leader();
+    let followers = cluster.followers();
     let lease = grant(&cluster.nodes[leader], "2s");
     let keep_alive = |timeout: &str| {
         post(format!("/v1/leases/{lease}/keepalive?timeout={timeout}"), "").timeout(WAIT_TIMEOUT)
@@ -132,10 +134,8 @@ fn a_lease_survives_quorum_loss() {
 #[test]
 fn a_lock_has_one_owner_at_a_time_and_is_released_when_the_owner_dies() {
     let cluster = Cluster::start_three();
-    let (urls, log) = (
-        cluster.nodes.iter().map(Node::url).collect::<Vec<_>>().join(","),
-        cluster.path().join("owners"),
-    );
+    let urls = cluster.nodes.iter().map(Node::url).collect::<Vec<_>>().join(",");
+    let log = cluster.path().join("owners");
     let lock = |script: &str| {
         let mut lock = command(BITACORA);
         lock.args(["lock", "deploy", "--ttl", "5s", "--url", &urls, "--", "sh", "-c", script]);
@@ -194,8 +194,9 @@ fn a_command_is_killed_when_its_lock_is_lost() {
 #[test]
 fn a_command_that_outlives_its_lock_fails() {
     let cluster = Cluster::start(1, &[]);
-    let (node, log, end) =
-        (&cluster.nodes[0], cluster.path().join("lock.out"), cluster.path().join("end"));
+    let node = &cluster.nodes[0];
+    let log = cluster.path().join("lock.out");
+    let end = cluster.path().join("end");
     let mut lock = command(BITACORA);
     lock.args(["lock", "deploy", "--ttl", "60s", "--url", &node.url(), "--", "sh", "-c"]);
     lock.arg("echo it runs; until [ -e \"$END\" ]; do sleep 0.1; done").env("END", &end);

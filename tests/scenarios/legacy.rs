@@ -42,7 +42,8 @@ fn legacy_nodes_form_a_cluster_in_any_start_order_and_the_curl_command_works() {
 
 #[test]
 fn legacy_nodes_form_a_cluster_with_any_spelling_of_localhost() {
-    let (number, capitals) = ("http://127.0.0.1", "HTTP://LocalHost");
+    let number = "http://127.0.0.1";
+    let capitals = "HTTP://LocalHost";
     for hosts in [[number; 2], [number, capitals], ["http://[::1]", number]] {
         let mut cluster = legacy_cluster_at(hosts, &[]);
         start_in_order([1, 2, 0], &mut cluster);
@@ -165,7 +166,8 @@ fn the_terminals_show_the_messages_in_spanish_with_keys_and_without_values() {
     start_in_order([0, 1, 2], &mut cluster);
     assert_first_node_accepts_writes(&cluster);
     let url = |at: usize| format!("http://localhost:{}", cluster.nodes[at].port);
-    let (second, third) = (url(1), url(2));
+    let second = url(1);
+    let third = url(2);
     wait_for_log(&cluster.nodes[0], r#"Escritura recibida: guardar "clave""#);
     wait_for_log(&cluster.nodes[0], "(mínimo requerido: 1)");
     for (at, url) in [(1, &second), (2, &third)] {

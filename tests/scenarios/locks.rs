@@ -75,8 +75,8 @@ fn a_waiter_whose_token_expires_leaves_the_queue() {
 #[ignore = "slow"]
 fn a_call_whose_responses_are_lost_has_an_unknown_outcome_and_leaves_the_queue_later() {
     let cluster = Cluster::start(3, &["--enable-faults"]);
-    let (leader, follower) =
-        (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.followers()[0]]);
+    let leader = &cluster.nodes[cluster.leader()];
+    let follower = &cluster.nodes[cluster.followers()[0]];
     hold_lock(leader);
     leader.send(&grant(2)).expect_status(200);
     let fault = r#"{"kind":"disconnect","direction":"in","for":"5m"}"#;

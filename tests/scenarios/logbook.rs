@@ -32,7 +32,8 @@ fn filters_and_pages_agree_in_memory_and_in_tables() {
         assert_eq!(indexes(node, "author=system:anonymous&since=1h&until=2999-01-01"), all);
         let [first, last] =
             [all[0], all[29]].map(|it| node.read_log(it)[0]["time_ms"].as_u64().unwrap());
-        let (day, second) = (&rfc3339(first)[..10], &rfc3339(last)[..19]);
+        let day = &rfc3339(first)[..10];
+        let second = &rfc3339(last)[..19];
         assert_eq!(indexes(node, &format!("prefix=k&since={day}&until={second}Z")), all);
         assert_eq!(indexes(node, "until=2001-01-01"), [0; 0]);
         let time_ms = node.read_log(all[20])[0]["time_ms"].as_u64().unwrap();

@@ -261,7 +261,8 @@ fn a_rollback_is_detected_by_a_leader_that_never_received_the_acks() {
     let (mut cluster, victim) = cluster();
     let old = copy_data_dir(&mut cluster, victim);
     write(&cluster, "later");
-    let (before, next) = (cluster.leader(), 3 - victim - cluster.leader());
+    let before = cluster.leader();
+    let next = 3 - victim - cluster.leader();
     let name = cluster.nodes[next].name.clone();
     cluster.nodes[victim].stop();
     restore_data_dir(&cluster.nodes[victim], &old);

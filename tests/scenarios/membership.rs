@@ -135,7 +135,8 @@ fn a_member_with_a_loopback_address_must_get_another_one_before_other_machines_j
 #[test]
 fn a_node_that_advertises_another_nodes_address_is_refused_with_the_reason() {
     let mut cluster = Cluster::start(1, &[]);
-    let (name, url) = (cluster.nodes[0].name.clone(), cluster.nodes[0].url());
+    let name = cluster.nodes[0].name.clone();
+    let url = cluster.nodes[0].url();
     let late = cluster.add_joiner(&[0], &["--advertise", &url]);
     cluster.nodes[late].start();
     eventually("the new node names the option to set", WAIT_TIMEOUT, || {
@@ -317,7 +318,8 @@ fn a_change_whose_leader_is_killed_in_the_middle_is_finished_by_the_next() {
         (last["role"] == "learner" && last["lag_entries"].as_u64()? < 1000).then_some(())
     });
     let leader = cluster.leader();
-    let (witness, paused) = (cluster.followers()[0], cluster.followers()[1]);
+    let witness = cluster.followers()[0];
+    let paused = cluster.followers()[1];
     // Only a replacement has two steps. Of its new voters, only the leader is reachable.
     cluster.nodes[paused].pause();
     cluster.nodes[new].pause();
@@ -396,7 +398,8 @@ fn members_restart_at_new_addresses_one_or_all_at_once() {
 #[test]
 fn a_member_with_a_wrong_advertised_address_suggests_a_fix() {
     let mut cluster = Cluster::start_three();
-    let (leader, port) = (cluster.leader(), cluster.ports.at(3));
+    let leader = cluster.leader();
+    let port = cluster.ports.at(3);
     let node = &mut cluster.nodes[(leader + 1) % 3];
     let old = node.url();
     node.kill();
@@ -486,7 +489,8 @@ fn start_load_balancer(target: Arc<AtomicU16>) -> u16 {
 #[test]
 fn the_address_of_a_load_balancer_is_never_taken_for_that_of_a_member() {
     let mut cluster = Cluster::start_three();
-    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    let leader = cluster.leader();
+    let follower = cluster.followers()[0];
     let ports = [leader, follower].map(|at| cluster.nodes[at].port);
     let target = Arc::new(AtomicU16::new(ports[0]));
     let service = format!("http://127.0.0.1:{}", start_load_balancer(target.clone()));

@@ -41,7 +41,8 @@ fn fill_index(node: &Node, mib: u32) {
 #[ignore = "slow"]
 fn a_catch_up_and_a_restart_stay_within_the_limit() {
     let mut cluster = Cluster::start(3, &MEMORY);
-    let (leader, away) = (cluster.leader(), cluster.followers()[0]);
+    let leader = cluster.leader();
+    let away = cluster.followers()[0];
     cluster.nodes[away].kill();
     put_megabytes(&cluster.nodes[leader], (0..150).map(|n| n % 20));
     for _ in 0..2 {
@@ -57,7 +58,8 @@ fn a_catch_up_and_a_restart_stay_within_the_limit() {
 fn a_snapshot_that_does_not_fit_beside_the_old_state_is_loaded_by_a_restart() {
     let flags = ["--snapshot-log-bytes", "8MiB", "--log-keep-bytes", "0"];
     let mut cluster = Cluster::start(3, &flags);
-    let (leader, away) = (cluster.leader(), cluster.followers()[0]);
+    let leader = cluster.leader();
+    let away = cluster.followers()[0];
     fill_index(&cluster.nodes[leader], 62);
     cluster.wait_all_caught_up();
     cluster.nodes[away].stop();
@@ -130,7 +132,8 @@ fn results_that_wait_for_acknowledgements_are_charged_also_if_they_are_repeated(
     let new = post("/v1/txn?acks=all&timeout=60s", txn.to_string());
     for request in [new.clone().header("Idempotency-Key", "same"), new] {
         let mut cluster = Cluster::start(3, &MEMORY);
-        let (leader, away) = (cluster.leader(), cluster.followers()[0]);
+        let leader = cluster.leader();
+        let away = cluster.followers()[0];
         cluster.nodes[away].kill();
         let leader = &cluster.nodes[leader];
         put_megabytes(leader, 0..1);

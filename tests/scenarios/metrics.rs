@@ -89,7 +89,8 @@ fn write_phases_add_up_to_the_write_duration() {
 #[test]
 fn a_dead_follower_is_visible_in_the_leaders_metrics() {
     let mut cluster = Cluster::start_three();
-    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    let leader = cluster.leader();
+    let follower = cluster.followers()[0];
     cluster.nodes[leader].send(&put("/v1/kv/k", "v")).expect_status(200);
     let peer = format!("peer=\"{}\"", cluster.nodes[follower].name);
     let failed = |node: &Node| {
@@ -120,7 +121,8 @@ fn a_dead_follower_is_visible_in_the_leaders_metrics() {
 #[test]
 fn followers_count_missed_heartbeats_and_a_resumed_leader_exports_no_peers() {
     let mut cluster = Cluster::start_with_fast_elections();
-    let (old, followers) = (cluster.leader(), cluster.followers());
+    let old = cluster.leader();
+    let followers = cluster.followers();
     eventually("the leader shows its peers", WAIT_TIMEOUT, || {
         has_peers(&cluster.nodes[old]).then_some(())
     });

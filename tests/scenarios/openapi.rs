@@ -59,7 +59,8 @@ fn endpoints_take_the_parameters_that_the_document_describes_and_no_others() {
     let operations = operations(&document);
     assert!(operations.len() > 20, "{document}");
     for operation in operations.iter().filter(|operation| !operation.parameters.is_empty()) {
-        let (method, path) = (&operation.method, &operation.path);
+        let method = &operation.method;
+        let path = &operation.path;
         let node = match path.as_str() {
             // Their errors have no details.
             "/escribir" | "/replicar" => continue,
@@ -87,8 +88,8 @@ fn no_write_whose_response_is_lost_lacks_an_outcome_or_denies_its_entry() {
     // The follower must keep its leader, although it hears nothing.
     let timers = ["--election-timeout-min", "9s", "--election-timeout-max", "10s"];
     let cluster = Cluster::start(3, &[&timers[..], &["--enable-faults"]].concat());
-    let (leader, follower) =
-        (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.followers()[0]]);
+    let leader = &cluster.nodes[cluster.leader()];
+    let follower = &cluster.nodes[cluster.followers()[0]];
     let document = leader.send(&get("/openapi.json")).json();
     let writes = operations(&document).into_iter().filter(|it| {
         // The legacy API has no outcomes.

@@ -30,8 +30,8 @@ fn assert_aborts(node: &mut Node, site: &str) {
 #[test]
 fn a_panic_in_a_request_gives_that_client_a_500_and_the_node_continues() {
     let cluster = Cluster::start(3, &["--enable-faults"]);
-    let (leader, follower) =
-        (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.followers()[0]]);
+    let leader = &cluster.nodes[cluster.leader()];
+    let follower = &cluster.nodes[cluster.followers()[0]];
     inject(leader, "request");
     let write = leader.send(&put("/v1/kv/key", "value")).expect_status(500);
     assert_eq!([write.field("code"), write.field("outcome")], ["internal", "unknown"]);

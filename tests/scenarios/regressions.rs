@@ -92,7 +92,8 @@ impl PeerLink {
     /// Builds a snapshot chunk that a leader of `term` sends, and that covers entries up to
     /// `last`.
     fn snapshot(&self, term: u64, last: (u64, u64), total: u64, chunk: &[u8]) -> Vec<u8> {
-        let (vote, meta) = (vote(term, self.from, true), bytes(2, &snapshot_meta(last)));
+        let vote = vote(term, self.from, true);
+        let meta = bytes(2, &snapshot_meta(last));
         self.seal(&[vote, meta, number(4, total), bytes(5, chunk)].concat())
     }
 
@@ -128,7 +129,8 @@ fn assert_all_accept_writes(cluster: &Cluster) {
 fn a_key_with_dot_segments_or_backslashes_is_that_key_on_every_node() {
     let cluster = Cluster::start_three();
     let (leader, follower) = leader_and_follower(&cluster);
-    let (leader, follower) = (&cluster.nodes[leader], &cluster.nodes[follower]);
+    let leader = &cluster.nodes[leader];
+    let follower = &cluster.nodes[follower];
     let untouched = leader.send(&put("/v1/kv/b", "untouched")).expect_status(200);
     // The path in the request, and the key that it means.
     let keys = [
@@ -501,7 +503,8 @@ fn json_numbers_are_stored_verbatim() {
     let before = terms(&cluster);
     let node = &cluster.nodes[leader];
     let written = || node.metric("bitacora_wal_append_bytes_total", "");
-    let (already, length) = (written(), body.len() as f64);
+    let already = written();
+    let length = body.len() as f64;
     node.send(&post("/write?acks=all&timeout=20s", body).timeout(WAIT_TIMEOUT)).expect_status(200);
     let grown = written() - already;
     assert!((length * 0.9..length * 1.5).contains(&grown), "{length} bytes became {grown}");

@@ -44,7 +44,8 @@ impl FakeFollower {
     fn serve(&self, mut connection: TcpStream) -> Option<()> {
         let mut reader = BufReader::new(connection.try_clone().unwrap());
         loop {
-            let (mut head, mut length) = (String::new(), 0);
+            let mut head = String::new();
+            let mut length = 0;
             reader.read_line(&mut head).ok().filter(|read| *read > 0)?;
             loop {
                 let mut line = String::new();

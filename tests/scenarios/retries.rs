@@ -28,8 +28,10 @@ fn wait_until_durable_on(cluster: &Cluster, leader: usize, durable: &[usize]) {
 #[test]
 fn a_write_that_is_looked_up_shows_which_nodes_have_it_on_disk_also_after_an_election() {
     let mut cluster = Cluster::start_three();
-    let (leader, followers) = (cluster.leader(), cluster.followers());
-    let (awake, frozen) = (followers[0], followers[1]);
+    let leader = cluster.leader();
+    let followers = cluster.followers();
+    let awake = followers[0];
+    let frozen = followers[1];
     cluster.nodes[frozen].pause();
     let done = cluster.nodes[leader].send(&with_id(put("/v1/kv/a", "1"), "w")).expect_status(200);
     wait_until_durable_on(&cluster, leader, &[leader, awake]);
@@ -56,7 +58,8 @@ fn a_write_that_is_looked_up_shows_which_nodes_have_it_on_disk_also_after_an_ele
 #[test]
 fn an_uncommitted_write_is_reported_as_in_flight() {
     let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
-    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let leader = cluster.leader();
+    let followers = cluster.followers();
     followers.iter().for_each(|at| cluster.nodes[*at].pause());
     let late = with_id(put("/v1/kv/a?timeout=300ms", "1"), "late");
     assert_eq!(cluster.nodes[leader].send(&late).expect_status(504).outcome(), "unknown");

@@ -23,7 +23,8 @@ fn no_write_is_duplicated_and_no_change_is_missed_when_the_leader_is_killed() {
     let mut urls: Vec<String> = cluster.nodes.iter().map(Node::url).collect();
     // The client tries this node first, and watches the keys there.
     urls.rotate_left(leader);
-    let (written, is_killed) = (AtomicU64::new(0), AtomicBool::new(false));
+    let written = AtomicU64::new(0);
+    let is_killed = AtomicBool::new(false);
     let program = async {
         let kv = Client::new(urls, WAIT_TIMEOUT).unwrap();
         kv.put("ship/name", "Pequod").await.unwrap();

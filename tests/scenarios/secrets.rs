@@ -37,8 +37,11 @@ struct WriteErrors {
 impl Writer {
     fn start(cluster: &Cluster, token: &str) -> Self {
         let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
-        let (stop, done) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
-        let (stopped, counted, token) = (stop.clone(), done.clone(), token.to_owned());
+        let stop = Arc::<AtomicBool>::default();
+        let done = Arc::<AtomicU64>::default();
+        let stopped = stop.clone();
+        let counted = done.clone();
+        let token = token.to_owned();
         let run = move || {
             let mut errors = WriteErrors::default();
             while !stopped.load(Ordering::Relaxed) {
@@ -75,8 +78,8 @@ impl Drop for Writer {
 fn write(ports: &[u16], token: &str, number: u64, errors: &mut WriteErrors) {
     let write = put(format!("/v1/kv/load-{}?timeout=10s", number % 100), number.to_string());
     let write = write.header("Idempotency-Key", format!("load-{number}"));
-    let (write, deadline) =
-        (write.token(token).timeout(WAIT_TIMEOUT), Instant::now() + WAIT_TIMEOUT);
+    let write = write.token(token).timeout(WAIT_TIMEOUT);
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let first = usize::try_from(number).unwrap() % ports.len();
     for port in ports.iter().cycle().skip(first) {
         let reason = match http::send_request(*port, &write) {
@@ -99,7 +102,8 @@ fn write(ports: &[u16], token: &str, number: u64, errors: &mut WriteErrors) {
 #[test]
 #[ignore = "slow"]
 fn a_secret_is_rotated_in_three_passes_and_no_request_fails() {
-    let (old, new) = (secret::new(), secret::new());
+    let old = secret::new();
+    let new = secret::new();
     let mut cluster = Cluster::start_secured(3, &SLOW_ELECTIONS, &old);
     // The admin token changes with the secret, so this client has a token of its own.
     let token = cluster.nodes[0].send(&post("/v1/tokens", r#"{"name":"load","write":["load"]}"#));
@@ -122,7 +126,8 @@ fn a_secret_is_rotated_in_three_passes_and_no_request_fails() {
     assert_eq!(writer.finish(), WriteErrors::default());
 
     cluster.nodes.iter_mut().for_each(|node| node.token = Some(secret::admin_token(&new)));
-    let (leader, out) = (cluster.leader(), cluster.followers()[0]);
+    let leader = cluster.leader();
+    let out = cluster.followers()[0];
     let wait_for = |what: &str, status: u16| {
         let ready = || http::send_request(cluster.nodes[out].port, &get("/readyz")).unwrap();
         eventually(what, WAIT_TIMEOUT, || (ready().status == status).then_some(()));

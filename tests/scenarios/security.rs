@@ -178,9 +178,12 @@ fn every_endpoint_refuses_every_token_that_may_not_use_it_on_every_node() {
     let secret = secret::new();
     let flags = [&SLOW_ELECTIONS[..], &["--enable-faults"]].concat();
     let cluster = Cluster::start_secured(3, &flags, &secret);
-    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
-    let (tokens, endpoints) = (tokens(&cluster.nodes[leader], &secret), endpoints());
-    let (trust, tried) = (secret::tls_client_config(&secret), AtomicUsize::new(0));
+    let leader = cluster.leader();
+    let follower = cluster.followers()[0];
+    let tokens = tokens(&cluster.nodes[leader], &secret);
+    let endpoints = endpoints();
+    let trust = secret::tls_client_config(&secret);
+    let tried = AtomicUsize::new(0);
     let try_endpoints = |at: usize, (name, text): &(&str, Option<String>), is_refused: bool| {
         for endpoint in &endpoints {
             let expected = expected_refusal(endpoint, name);
@@ -239,7 +242,8 @@ fn a_refusal_does_not_reveal_whether_a_key_exists() {
     let other = create_token(node, "other", r#""read":["other/"],"write":["other/"]"#);
     let writer = create_token(node, "writer", r#""write":[""]"#);
     let requests = |key: &str| {
-        let (path, line) = (format!("/v1/kv/{key}"), json!({"key": key, "value": "2"}));
+        let path = format!("/v1/kv/{key}");
+        let line = json!({"key": key, "value": "2"});
         [
             (&other, get(&path)),
             (&other, get(format!("/v1/kv?prefix={key}"))),
@@ -273,7 +277,8 @@ fn a_refusal_does_not_reveal_whether_a_key_exists() {
 #[test]
 fn a_revoked_token_ends_its_streams_and_writes_nothing_more_on_any_node() {
     let cluster = Cluster::start_secured(3, &SLOW_ELECTIONS, &secret::new());
-    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    let leader = cluster.leader();
+    let follower = cluster.followers()[0];
     let token = create_token(&cluster.nodes[leader], "ci", r#""read":[""],"write":["a"]"#);
     let write = put("/v1/kv/a", "1").token(&token);
     cluster.nodes[follower].send(&write).expect_status(200);
@@ -327,7 +332,8 @@ fn an_isolated_node_ends_authenticated_streams_regardless_of_max_staleness() {
 fn a_new_token_is_valid_at_once_on_every_node() {
     let cluster = Cluster::start_secured(3, &SLOW_ELECTIONS, &secret::new());
     for round in 0..10 {
-        let (name, issuer) = (format!("ci-{round}"), &cluster.nodes[round % 3]);
+        let name = format!("ci-{round}");
+        let issuer = &cluster.nodes[round % 3];
         let token = create_token(issuer, &name, r#""write":["a"]"#);
         for node in &cluster.nodes {
             node.send(&put("/v1/kv/a", "1").token(&token)).expect_status(200);
@@ -348,14 +354,15 @@ fn peer_tls_config(cluster: &Cluster, secret: &str) -> Arc<rustls::ClientConfig>
 
 #[test]
 fn only_nodes_with_the_secret_can_send_messages_to_nodes() {
-    let (ours, other) = (secret::new(), secret::new());
+    let ours = secret::new();
+    let other = secret::new();
     let cluster = Cluster::start_secured(3, &SLOW_ELECTIONS, &ours);
     let client = secret::tls_client_config(&ours);
     let mut impostor = (*client).clone();
     impostor.alpn_protocols = vec![b"bitacora-node".to_vec()];
     // This node trusts both secrets, and presents the other one.
-    let (impostor, foreign) =
-        (Arc::new(impostor), peer_tls_config(&cluster, &format!("{other}{ours}")));
+    let impostor = Arc::new(impostor);
+    let foreign = peer_tls_config(&cluster, &format!("{other}{ours}"));
     let node = peer_tls_config(&cluster, &ours);
     let before = cluster.agreed_leadership();
     for receiver in &cluster.nodes {

@@ -77,7 +77,8 @@ impl Disk for SlowDisk {
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let name = path.file_name().unwrap().to_str().unwrap();
-        let (file, is_checkpoint) = (SystemDisk.open(path, mode)?, name.ends_with(".checkpoint"));
+        let file = SystemDisk.open(path, mode)?;
+        let is_checkpoint = name.ends_with(".checkpoint");
         Ok(Arc::new(SlowFile { file, delays: self.0.clone(), is_checkpoint }))
     }
 
@@ -142,14 +143,16 @@ struct InProcessNode {
 
 impl InProcessNode {
     fn new(config: Config) -> Self {
-        let (port, delays) = (config.node.listen.port(), DiskDelays::default());
+        let port = config.node.listen.port();
+        let delays = DiskDelays::default();
         let mut node = Self { config, port, delays, stop: None, thread: None };
         node.start();
         node
     }
 
     fn start(&mut self) {
-        let (config, delays) = (self.config.clone(), self.delays.clone());
+        let config = self.config.clone();
+        let delays = self.delays.clone();
         let os = Os { disk: Arc::new(SlowDisk(delays)), ..Os::system() };
         let (stop, stopped) = oneshot::channel::<()>();
         let run = move || {
@@ -160,7 +163,8 @@ impl InProcessNode {
             let system = Arc::new(node::environment::SystemEnvironment::new(false));
             runtime.unwrap().block_on(node::run(config, os, system, telemetry, stopped)).unwrap();
         };
-        (self.stop, self.thread) = (Some(stop), Some(std::thread::spawn(run)));
+        self.stop = Some(stop);
+        self.thread = Some(std::thread::spawn(run));
     }
 
     fn shut_down(&mut self) {
@@ -254,7 +258,8 @@ fn wait_for_heartbeats(followers: &[&InProcessNode]) {
 #[test]
 #[ignore = "slow"]
 fn a_hung_disk_blocks_neither_heartbeats_nor_reads() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
     let nodes = start_three(dir.path(), &ports, SLOW_ELECTIONS_MS);
     let leader = eventually("a node leads", WAIT_TIMEOUT, || {
         nodes.iter().position(InProcessNode::is_leader)
@@ -288,7 +293,8 @@ fn a_hung_disk_blocks_neither_heartbeats_nor_reads() {
 #[test]
 #[ignore = "slow"]
 fn leadership_leaves_a_slow_disk_once_and_a_follower_whose_disk_hangs_costs_no_election() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
     let nodes = start_three(dir.path(), &ports, SLOW_ELECTIONS_MS);
     let slow = eventually("a node leads", WAIT_TIMEOUT, || {
         nodes.iter().position(InProcessNode::is_leader)
@@ -317,7 +323,8 @@ fn leadership_leaves_a_slow_disk_once_and_a_follower_whose_disk_hangs_costs_no_e
     });
     // From here on no node starts an election.
     let elections = || nodes.iter().map(InProcessNode::elections).sum::<f64>();
-    let (before, acked) = (elections(), load.acked());
+    let before = elections();
+    let acked = load.acked();
     nodes[slow].set_sync_delay(HANGS);
     wait_for_heartbeats(&[&nodes[slow]]);
     eventually("writes do not wait for that disk", WAIT_TIMEOUT, || {
@@ -331,7 +338,8 @@ fn leadership_leaves_a_slow_disk_once_and_a_follower_whose_disk_hangs_costs_no_e
 
 #[test]
 fn a_leader_with_a_hung_disk_enforces_the_in_flight_byte_limit() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
     let nodes = start_three_with(dir.path(), &ports, SLOW_ELECTIONS_MS, |config| {
         // The leader must not transfer leadership because of its disk.
         config.timing.slow_disk_threshold = Duration::ZERO;
@@ -362,14 +370,16 @@ fn a_leader_with_a_hung_disk_enforces_the_in_flight_byte_limit() {
 #[test]
 fn a_follower_whose_own_disk_is_behind_still_forwards_writes() {
     const LIMIT: usize = 1 << 20;
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
     let nodes = start_three_with(dir.path(), &ports, SLOW_ELECTIONS_MS, |config| {
         config.limits.backlog_max_bytes = LIMIT as u64;
     });
     let leader = eventually("a node leads", WAIT_TIMEOUT, || {
         nodes.iter().position(InProcessNode::is_leader)
     });
-    let (leader_node, follower_node) = (&nodes[leader], &nodes[(leader + 1) % 3]);
+    let leader_node = &nodes[leader];
+    let follower_node = &nodes[(leader + 1) % 3];
     let write = |node: &InProcessNode, query: &str, bytes: usize| {
         let request = put(format!("/v1/kv/k?timeout=30s{query}"), vec![b'v'; bytes]);
         http::send_request(node.port, &request.timeout(WAIT_TIMEOUT)).unwrap()
@@ -388,7 +398,8 @@ fn a_follower_whose_own_disk_is_behind_still_forwards_writes() {
 
 #[test]
 fn a_leader_enforces_the_in_flight_byte_limit_when_follower_disks_hang() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
     let nodes = start_three(dir.path(), &ports, SLOW_ELECTIONS_MS);
     let leader = eventually("a node leads", WAIT_TIMEOUT, || {
         nodes.iter().position(InProcessNode::is_leader)
@@ -424,11 +435,13 @@ fn a_leader_enforces_the_in_flight_byte_limit_when_follower_disks_hang() {
 #[test]
 #[ignore = "slow"]
 fn decoding_a_snapshot_may_take_longer_than_the_rpc_timeout() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
     // A response may take four times the upper election timeout, 2.4 s. On a busy machine, such
     // short timers would lead to elections. So only the first node votes, and the others follow it.
     let mut nodes = start_three_with(dir.path(), &ports, [400, 600], |config| {
-        (config.log.snapshot_entries, config.log.keep_bytes) = (20, 0);
+        config.log.snapshot_entries = 20;
+        config.log.keep_bytes = 0;
         let Bootstrap::Static { members, .. } = &mut config.node.bootstrap else { unreachable!() };
         members.truncate(1);
         let voter = members[0].clone();
@@ -437,8 +450,10 @@ fn decoding_a_snapshot_may_take_longer_than_the_rpc_timeout() {
             config.node.join_as = JoinAs::Learner;
         }
     });
-    let (leader, lagging) = (0, 1);
-    let (served, follower) = (nodes[leader].port, nodes[lagging].port);
+    let leader = 0;
+    let lagging = 1;
+    let served = nodes[leader].port;
+    let follower = nodes[lagging].port;
     let write = |key: u64| {
         let one = put(format!("/v1/kv/{key}?timeout=20s"), "v").timeout(WAIT_TIMEOUT);
         http::send_request(served, &one).unwrap().expect_status(200);
@@ -462,7 +477,8 @@ fn decoding_a_snapshot_may_take_longer_than_the_rpc_timeout() {
     nodes[lagging].delays.decoding.store(HANGS, Ordering::SeqCst);
     nodes[lagging].start();
     let name = nodes[lagging].config.node.name.to_string();
-    let (mut leader_reports, mut follower_reports) = (false, false);
+    let mut leader_reports = false;
+    let mut follower_reports = false;
     eventually("both report the decoding", WAIT_TIMEOUT, || {
         let get_json = |target| http::send_request(served, &get(target)).unwrap().json();
         let view = get_json("/v1/cluster");

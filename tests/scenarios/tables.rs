@@ -227,7 +227,8 @@ fn a_single_node_that_cannot_apply_stops_cleanly_and_its_other_keys_are_saved() 
 fn a_range_beyond_the_memory_for_requests_is_streamed_also_from_the_history() {
     let mut cluster =
         Cluster::start(1, &[LEAST_MEMORY[0], LEAST_MEMORY[1], "--snapshot-log-bytes=1"]);
-    let (node, mut revision) = (&mut cluster.nodes[0], json!(0));
+    let node = &mut cluster.nodes[0];
+    let mut revision = json!(0);
     let value = |key: u64| format!("{key:04}").repeat(2500);
     for batch in 0..15 {
         let pairs = (100 * batch..100 * (batch + 1)).map(|key| (format!("{key:04}"), value(key)));

@@ -173,7 +173,8 @@ fn input_of_any_size_gets_a_short_error() {
 #[test]
 fn waiters_that_fill_the_memory_do_not_block_the_unlock() {
     let cluster = Cluster::start(1, &LEAST_MEMORY);
-    let (node, mut client) = (&cluster.nodes[0], Client::connect(cluster.nodes[0].port));
+    let node = &cluster.nodes[0];
+    let mut client = Client::connect(cluster.nodes[0].port);
     let lock = |lease| CampaignRequest { name: b"job".to_vec(), lease, value: Vec::new() };
     let grant = LeaseGrantRequest { ttl: 600, id: 1 };
     client.call::<LeaseGrantResponse>("Lease/LeaseGrant", &grant).unwrap();
@@ -217,7 +218,8 @@ fn a_long_read_pays_for_the_old_keys_that_it_keeps() {
         let pairs = Json::Object((0..4000).map(pair).collect());
         node.send(&post("/write", pairs.to_string())).expect_status(200);
     }
-    let (key, range_end) = (b"evil/".to_vec(), b"evil0".to_vec());
+    let key = b"evil/".to_vec();
+    let range_end = b"evil0".to_vec();
     let count =
         RequestRange(RangeRequest { key, range_end, count_only: true, ..Default::default() });
     let repeat = |request, times| TxnRequest {

@@ -53,9 +53,11 @@ fn doctor_and_a_metric_warn_before_a_token_expires_and_the_printed_command_renew
     // A token that was created 87 days ago.
     let mut state = bitacora_state::State::new();
     let expiry = TokenExpiry { ttl_ms: 90 * DAY_MS, unix_ms: now_ms + 3 * DAY_MS };
-    let (id, name) = (TokenId::new(7), "web".parse().unwrap());
+    let id = TokenId::new(7);
+    let name = "web".parse().unwrap();
     let new = NewToken { id, name, hash: [7; 32], rights: Rights::ADMIN, expiry };
-    let (origin, command) = ("a".parse().unwrap(), Command::Token(TokenChange::Create(new)));
+    let origin = "a".parse().unwrap();
+    let command = Command::Token(TokenChange::Create(new));
     let proposal = Proposal {
         wall_unix_ms: 0,
         origin,
@@ -66,8 +68,10 @@ fn doctor_and_a_metric_warn_before_a_token_expires_and_the_printed_command_renew
     state.apply(Position { term: Term::new(3), index: Index::new(5) }, Some(proposal)).unwrap();
     let mut cluster = Cluster::unstarted(1, &[]);
     let node = &mut cluster.nodes[0];
-    let (data_dir, log_dir) = (&node.data_dir, &node.data_dir.join("log"));
-    let (name, url) = (node.name.parse().unwrap(), node.url().parse().unwrap());
+    let data_dir = &node.data_dir;
+    let log_dir = &node.data_dir.join("log");
+    let name = node.name.parse().unwrap();
+    let url = node.url().parse().unwrap();
     std::fs::create_dir_all(data_dir).unwrap();
     let os = Os::system();
     let storage = bitacora_backups::create_storage(&os, data_dir, 1 << 20).unwrap();

@@ -282,7 +282,8 @@ fn a_client_disconnect_leaves_a_failed_span_and_is_counted() {
 fn retries_to_a_dead_follower_add_a_bounded_number_of_spans() {
     let collector = Collector::start();
     let mut cluster = start_traced(&collector.url(), &[]);
-    let (leader, gone) = (cluster.leader(), cluster.followers()[0]);
+    let leader = cluster.leader();
+    let gone = cluster.followers()[0];
     cluster.nodes[gone].kill();
     let leader = &cluster.nodes[leader];
     leader.send(&put("/v1/kv/k", "v").header("traceparent", TRACEPARENT)).expect_status(200);

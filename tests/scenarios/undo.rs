@@ -34,7 +34,8 @@ fn now(node: &Node) -> String {
 #[test]
 #[ignore = "slow"]
 fn a_prefix_is_put_back_as_it_was_with_its_bytes_types_and_expiry() {
-    let (cluster, other) = (Cluster::start(1, &[]), Cluster::start(1, &[]));
+    let cluster = Cluster::start(1, &[]);
+    let other = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
     let many: Json = (0..2500).map(|n| (format!("app/many/{n}"), json!(n))).collect();
     write(node, &post("/write", many.to_string()));
@@ -43,7 +44,8 @@ fn a_prefix_is_put_back_as_it_was_with_its_bytes_types_and_expiry() {
     write(node, &put("/v1/kv/app/session?ttl=1h", "open"));
     let lease = write(node, &post("/v1/leases", r#"{"ttl":"2h"}"#))["lease"].clone();
     write(node, &put(format!("/v1/kv/app/worker?lease={}", lease.as_str().unwrap()), "busy"));
-    let (before, time) = (contents(node, "app/"), now(node));
+    let before = contents(node, "app/");
+    let time = now(node);
     assert!(before.contains(
         &json!({"key": "app/session", "value": "open", "ttl_ms": 3_600_000, "implicit": true})
     ));

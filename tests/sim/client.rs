@@ -75,7 +75,8 @@ impl ClientContext {
     pub async fn run(mut self, number: u64) {
         let seed = derive_seed(self.plan.seed, 0xc11e_0000 + number);
         let mut random = StdRng::seed_from_u64(seed);
-        let (mut sequence, mut preferred_node) = (0_u64, 0);
+        let mut sequence = 0_u64;
+        let mut preferred_node = 0;
         let mut last_seen = None;
         while *self.running.borrow() {
             let think = u64::try_from(self.plan.think_time.as_micros()).unwrap();
@@ -293,7 +294,8 @@ impl ClientContext {
             return self.parse_get_outcome(self.last_read(key), response);
         }
         let json: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-        let (status, code) = (response.status, json["code"].as_str());
+        let status = response.status;
+        let code = json["code"].as_str();
         let is_delete = matches!(action, Action::Change(Change::Delete { .. }));
         let first = &json["results"][0];
         match (status, json["outcome"].as_str()) {

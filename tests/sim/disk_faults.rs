@@ -139,7 +139,8 @@ impl Simulation {
     /// entries that a snapshot covers, or no client requested it.
     fn poll_bit_flip(&mut self) {
         let Some(flip) = &self.bit_flip else { return };
-        let (at, id) = (flip.at, self.raft_id(flip.at));
+        let at = flip.at;
+        let id = self.raft_id(flip.at);
         if id.is_some_and(|id| id != flip.node) {
             self.net.count("corruption_detected");
             self.bit_flip = None;
@@ -149,7 +150,8 @@ impl Simulation {
             if repaired_at.elapsed() > EXIT_TIMEOUT {
                 self.net.count("corruption_harmless");
                 self.checks.on_disk_replaced(at);
-                (self.bit_flip, self.lost_disk) = (None, None);
+                self.bit_flip = None;
+                self.lost_disk = None;
             }
             return;
         }

@@ -50,7 +50,8 @@ impl Simulation {
             }
             return false;
         };
-        let (at, node) = (image.at, image.node);
+        let at = image.at;
+        let node = image.node;
         self.quiesce().await;
         let voters = self.stable_voters();
         if self.lost_disk.is_some() || voters.len() < 3 || !voters.contains(&at) {
@@ -72,7 +73,8 @@ impl Simulation {
         self.kill_node(at, TearPolicy::Everything).await;
         self.checks.on_process_exit(at, false);
         self.hosts[at].disk = disk;
-        (self.lost_disk, self.rolled_back) = (Some(at), Some(node));
+        self.lost_disk = Some(at);
+        self.rolled_back = Some(node);
         self.start_node(at);
         let deadline = Instant::now() + REJOIN_TIMEOUT;
         while self.raft_id(at).is_none_or(|id| id == node) {

@@ -24,12 +24,14 @@ fn any_key(random: &mut StdRng) -> String {
 /// Writes and reads until the clients must stop.
 pub async fn run(clients: ClientContext) {
     let mut random = StdRng::seed_from_u64(derive_seed(clients.plan.seed, 0x0064_6f63));
-    let (mut current, mut written) = (BTreeMap::<String, String>::new(), Vec::new());
+    let mut current = BTreeMap::<String, String>::new();
+    let mut written = Vec::new();
     let report = |text| clients.violations.lock().unwrap().push(text);
     while *clients.running.borrow() {
         tokio::time::sleep(Duration::from_millis(random.random_range(0..400))).await;
-        let (key, other, length) =
-            (any_key(&mut random), any_key(&mut random), random.random_range(250..400));
+        let key = any_key(&mut random);
+        let other = any_key(&mut random);
+        let length = random.random_range(250..400);
         let value = Alphanumeric.sample_string(&mut random, length);
         let unchanged =
             Vec::from_iter(current.get(&key).map(|old| json!({"key": key, "value": old})));

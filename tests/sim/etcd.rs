@@ -86,7 +86,8 @@ pub fn parse_outcome(action: &Action, response: &SimResponse) -> Option<Outcome>
     }
     let deleted = first["response_delete_range"].as_object();
     let existed = deleted.map(|deleted| deleted.get("deleted").is_some());
-    let (index, term) = (number("bitacora-index")?, number("bitacora-term")?);
+    let index = number("bitacora-index")?;
+    let term = number("bitacora-term")?;
     // Clients compare it with the revision of their key, to see whether they have a lock.
     let revision: u64 = json["header"]["revision"].as_str()?.parse().ok()?;
     if revision > index || (existed != Some(false) && revision != index) {

@@ -50,7 +50,8 @@ impl Simulation {
         // The seed chooses the fault, and must not choose this with it.
         plan.is_legacy_mode = plan.seed.is_multiple_of(3);
         if plan.seed % 5 == 4 {
-            (plan.snapshot_entries, plan.keep_bytes) = (25, 0);
+            plan.snapshot_entries = 25;
+            plan.keep_bytes = 0;
         }
         let mut run = Self::new(Arc::new(plan));
         run.bootstrap().await;
@@ -66,7 +67,9 @@ impl Simulation {
     /// waits for its read index.
     pub async fn check_overlapping_reads(&mut self) {
         let (mut run, leader, others) = self.start_healthy_cluster().await;
-        let (net, follower, delay) = (run.net.clone(), others[0], self.plan.election / 4);
+        let net = run.net.clone();
+        let follower = others[0];
+        let delay = self.plan.election / 4;
         net.degrade_links([(leader, follower)], LinkFault::Delay(delay));
         for round in 1..=4 {
             let key = format!("/v1/kv/overlap{round}");
@@ -135,7 +138,8 @@ impl Simulation {
     pub async fn expect_write(&mut self, nodes: &[usize], bound: Duration) -> Checked {
         let target = format!("/v1/kv/alive?timeout={}ms", (bound / 4).as_millis());
         let write = |&at: &usize| {
-            let (net, target) = (self.net.clone(), target.clone());
+            let net = self.net.clone();
+            let target = target.clone();
             Box::pin(async move {
                 while send(&net, at, "PUT", &target, "1".to_owned()).await != 200 {
                     sleep(Duration::from_millis(100)).await;
@@ -162,7 +166,8 @@ impl Simulation {
     /// The majority needs a follower that is behind a thin link, and lacks many entries.
     async fn thin_link(&mut self, leader: usize, others: &[usize]) -> Checked {
         const VALUES: usize = 300;
-        let (behind, rate) = (others[0], self.random.random_range(10_000..20_000));
+        let behind = others[0];
+        let rate = self.random.random_range(10_000..20_000);
         self.kill_nodes(&[behind]).await;
         for _ in 0..VALUES {
             ensure(self.put(leader, &"x".repeat(VALUE_BYTES)).await == 200, "a write failed")?;
@@ -199,7 +204,8 @@ impl Simulation {
     fn tamper_with_account(&self, victims: &[usize], value: i64) {
         for at in victims {
             self.checks.on_state_corrupted(*at);
-            let (key, raft) = (Key::new("account").unwrap(), self.consensus(*at).unwrap().raft);
+            let key = Key::new("account").unwrap();
+            let raft = self.consensus(*at).unwrap().raft;
             raft.tamper(|state| state.corrupt_value(&key, Value::from(value)));
         }
     }
@@ -212,7 +218,8 @@ impl Simulation {
         self.tamper_with_account(victims, 9000);
         if self.random.random() {
             let set = |key, value| json!([{"key": key, "value": value}]);
-            let (then, otherwise) = (set("audit", "passed"), set("audit", "failed"));
+            let then = set("audit", "passed");
+            let otherwise = set("audit", "failed");
             let txn = json!({"if": set("account", "1000"), "then": then, "else": otherwise});
             let status = send(&self.net, via, "POST", "/v1/txn", txn.to_string()).await;
             ensure(status != 400, "the transaction is not valid")?;

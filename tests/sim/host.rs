@@ -211,9 +211,11 @@ impl Host {
         });
         let (stop, stopped) = oneshot::channel();
         let exit = Arc::new(Mutex::new(None));
-        let (config, exited) = (self.plan.config(self.index, joins), exit.clone());
+        let config = self.plan.config(self.index, joins);
+        let exited = exit.clone();
         let telemetry = Telemetry { metrics: self.metrics.clone(), traces: Traces::disabled() };
-        let (net, me) = (self.net.clone(), self.index);
+        let net = self.net.clone();
+        let me = self.index;
         let _main = scope.spawn(async move {
             let stop = async {
                 // A dropped sender is not a request to stop.
@@ -283,7 +285,8 @@ impl Environment for SimEnvironment {
     }
 
     fn listen(&self, _at: SocketAddr) -> BoxFuture<io::Result<Listener>> {
-        let (net, me) = (self.net.clone(), self.me);
+        let net = self.net.clone();
+        let me = self.me;
         let process = SimulatedProcess::current().unwrap();
         let serve = move |routes| net.listen(me, process, routes);
         Box::pin(std::future::ready(Ok(Listener::Simulated(Box::new(serve)))))
@@ -310,7 +313,8 @@ impl Environment for SimEnvironment {
 
     fn observe_consensus(&self, consensus: &Consensus) {
         let mut internals = self.internals.lock().unwrap();
-        (internals.consensus, internals.has_restarted) = (Some(consensus.clone()), true);
+        internals.consensus = Some(consensus.clone());
+        internals.has_restarted = true;
     }
 }
 

@@ -130,7 +130,9 @@ impl InvariantChecker {
     pub fn on_process_start(&self, node: usize, internals: Arc<Mutex<NodeInternals>>) {
         let mut state = self.0.lock().unwrap();
         let record = &mut state.nodes[node];
-        (record.term, record.applied, record.committed) = (0, None, None);
+        record.term = 0;
+        record.applied = None;
+        record.committed = None;
         record.internals = Some(internals);
     }
 
@@ -140,7 +142,8 @@ impl InvariantChecker {
         let record = &mut state.nodes[node];
         let durable = record.durable();
         record.update_high_water_mark();
-        (record.durable, record.internals) = (durable.filter(|_| has_disk), None);
+        record.durable = durable.filter(|_| has_disk);
+        record.internals = None;
         if !has_disk {
             record.lost = durable;
         }
@@ -269,7 +272,8 @@ impl State {
     fn check_node(&mut self, node: usize) {
         let Some(internals) = self.nodes[node].internals.clone() else { return };
         let Some(consensus) = internals.lock().unwrap().consensus.clone() else { return };
-        let (status, view) = (consensus.raft.status(), consensus.raft.view());
+        let status = consensus.raft.status();
+        let view = consensus.raft.view();
         let applied = view.applied().map(|at| at.index.get());
         let committed = status.committed.map(Index::get);
         let term = status.term.get();
@@ -284,14 +288,19 @@ impl State {
         if record.id.replace(consensus.cluster.identity().node)
             != Some(consensus.cluster.identity().node)
         {
-            (record.term, record.applied, record.committed) = (0, None, None);
+            record.term = 0;
+            record.applied = None;
+            record.committed = None;
         }
         // A replay ends early at a damaged value, or on a full disk.
         if std::mem::take(&mut internals.lock().unwrap().has_restarted) {
-            (record.applied, record.committed) = (None, None);
+            record.applied = None;
+            record.committed = None;
         }
         let before = (record.term, record.committed, record.applied);
-        (record.term, record.committed, record.applied) = (term, committed, applied);
+        record.term = term;
+        record.committed = committed;
+        record.applied = applied;
         record.update_high_water_mark();
         if term < before.0 || committed < before.1 || applied < before.2 {
             let now = (term, committed, applied);
@@ -327,7 +336,8 @@ impl State {
         let sample = StateSample { hash: view.hash().to_string(), entry_term, node, now };
         let known = self.hashes.entry(applied).or_insert_with(|| sample.clone());
         if known.hash != sample.hash {
-            let (one, other) = (node, known.node);
+            let one = node;
+            let other = known.node;
             let message = format!("two states at {applied}: {sample:?} and {known:?}");
             let message = format!("{message}; {}", self.compare_logs(one, other, applied));
             self.report_violation(message);

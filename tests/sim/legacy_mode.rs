@@ -25,7 +25,8 @@ struct Journal {
 
 impl Journal {
     fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let (mut journal, mut next) = (Self::default(), 0);
+        let mut journal = Self::default();
+        let mut next = 0;
         for text in String::from_utf8_lossy(bytes).lines() {
             let line: Json = serde_json::from_str(text).map_err(|_| format!("corrupt: {text}"))?;
             let skipped = |end: &str| line["skipped"][end].as_u64().unwrap();

@@ -105,7 +105,8 @@ impl LockClient {
                 _ => {}
             }
         };
-        let (token, lease) = (body["token"].as_u64().unwrap(), body["lease"].as_str().unwrap());
+        let token = body["token"].as_u64().unwrap();
+        let lease = body["lease"].as_str().unwrap();
         let valid_until = sent_at + TTL - TTL / DRIFT_DIVISOR;
         let acquired_at = Instant::now();
         if acquired_at >= valid_until {
@@ -133,7 +134,8 @@ impl LockClient {
             }
         };
         let number = |number: &Value| number.as_str().unwrap().parse::<u64>().unwrap();
-        let (token, valid_until) = (number(&leader["rev"]), sent_at + TTL - TTL / DRIFT_DIVISOR);
+        let token = number(&leader["rev"]);
+        let valid_until = sent_at + TTL - TTL / DRIFT_DIVISOR;
         self.check_exclusion(Owner { token, acquired_at: Instant::now(), valid_until });
         self.clients.net.count("etcd_elections");
         self.hold(&format!("{:x}", number(&id)), token, valid_until).await;
@@ -143,14 +145,15 @@ impl LockClient {
 
     /// Holds a lock, and deletes the key of a second call that waits for it. That call must fail.
     async fn lose_place_in_queue(&mut self) -> Option<()> {
-        let (grant, name) = (json!({"TTL": TTL.as_secs()}), BASE64.encode("lock-3"));
+        let grant = json!({"TTL": TTL.as_secs()});
+        let name = BASE64.encode("lock-3");
         let valid_until = Instant::now() + TTL - TTL / DRIFT_DIVISOR;
         let holder = self.call_etcd("lease/grant", &grant).await?["ID"].take();
         let waiter = self.call_etcd("lease/grant", &grant).await?["ID"].take();
         self.call_etcd("lock/lock", &json!({"name": name, "lease": holder})).await?;
         let key = format!("lock-3/{:x}", waiter.as_str()?.parse::<u64>().ok()?);
-        let (lock, unlock) =
-            (json!({"name": name, "lease": waiter}), json!({"key": BASE64.encode(key)}));
+        let lock = json!({"name": name, "lease": waiter});
+        let unlock = json!({"key": BASE64.encode(key)});
         let random = StdRng::seed_from_u64(self.random.random());
         let mut other =
             Self { clients: self.clients.clone(), random, owners: Arc::default(), ..*self };

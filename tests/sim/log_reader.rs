@@ -44,7 +44,9 @@ impl LogReader {
     pub fn new(clients: &ClientContext, number: u64) -> Self {
         let random = StdRng::seed_from_u64(derive_seed(clients.plan.seed, 0x4ead_0000 + number));
         let next = clients.history.lock().unwrap().head.log_from.unwrap_or(0);
-        let (seen, hashes, applied) = (vec![Vec::new()], BTreeMap::new(), BTreeMap::new());
+        let seen = vec![Vec::new()];
+        let hashes = BTreeMap::new();
+        let applied = BTreeMap::new();
         Self { clients: clients.clone(), random, number, next, seen, hashes, applied }
     }
 
@@ -146,7 +148,8 @@ impl LogReader {
 
     /// All nodes show the same bytes, and only a record that was applied has changes.
     fn check_record(&mut self, record: &Record, line: &[u8]) {
-        let (text, hash) = (String::from_utf8_lossy(line), xxh3_64(line));
+        let text = String::from_utf8_lossy(line);
+        let hash = xxh3_64(line);
         let mut items = record.changes.iter().flat_map(|it| it.prev.iter().chain([&it.item]));
         let is_damaged = items.any(|item| item.damaged == Some(true));
         if !is_damaged && *self.hashes.entry(record.index).or_insert(hash) != hash {

@@ -184,7 +184,9 @@ impl Args {
             let number: u64 = value.parse().map_err(|_| format!("{argument}: not a number"))?;
             match name {
                 "seed" => {
-                    (args.first, args.count, args.verbose) = (number, 1, true);
+                    args.first = number;
+                    args.count = 1;
+                    args.verbose = true;
                 }
                 "first" => args.first = number,
                 "seeds" => args.count = number,

@@ -248,8 +248,9 @@ impl Net {
         let (disconnects, receiver) = watch::channel(0);
         let mut inner = self.inner();
         let host = &mut inner.hosts[node];
-        (host.routes, host.process, host.disconnects) =
-            (Some(routes), Some(process), Some(disconnects));
+        host.routes = Some(routes);
+        host.process = Some(process);
+        host.disconnects = Some(disconnects);
         host.has_power = true;
         receiver
     }
@@ -374,7 +375,8 @@ impl Net {
         };
         let response = match receiver {
             Ok((routes, process)) => {
-                let (checks, waits) = (self.inner().checks.clone(), Arc::new(()));
+                let checks = self.inner().checks.clone();
+                let waits = Arc::new(());
                 let request =
                     request.map(|it| self.deliver((from, to), it, Arc::downgrade(&waits)));
                 process.spawn(serve(routes, request, (to, checks))).await
@@ -461,7 +463,8 @@ async fn serve(
 
 /// Collects a streaming response until the client closes the connection.
 async fn collect_stream(body: Body) -> Bytes {
-    let (mut body, mut received) = (body.into_data_stream(), Vec::new());
+    let mut body = body.into_data_stream();
+    let mut received = Vec::new();
     let deadline = Instant::now() + WATCH_DURATION;
     while let Ok(Some(Ok(chunk))) = tokio::time::timeout_at(deadline, body.next()).await {
         received.extend_from_slice(&chunk);
@@ -482,7 +485,9 @@ impl Transport for SimTransport {
         message: Message,
         timeout: Duration,
     ) -> BoxFuture<Result<Bytes, PeerError>> {
-        let (net, me, to) = (self.net.clone(), self.me, self.net.find_host(to));
+        let net = self.net.clone();
+        let me = self.me;
+        let to = self.net.find_host(to);
         let Some(to) = to else {
             let unknown = Err(PeerError::Unreachable("no such host".to_owned()));
             return Box::pin(std::future::ready(unknown));
@@ -506,7 +511,9 @@ impl Transport for SimTransport {
     }
 
     fn refuses_connections(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool> {
-        let (net, me, to) = (self.net.clone(), self.me, self.net.find_host(to));
+        let net = self.net.clone();
+        let me = self.me;
+        let to = self.net.find_host(to);
         Box::pin(async move {
             let Some(to) = to else { return false };
             let probe = async {
@@ -531,7 +538,9 @@ impl Forwarder for SimTransport {
         leader: &NodeUrl,
         request: HttpRequest,
     ) -> BoxFuture<Result<HttpResponse, PeerError>> {
-        let (net, me, to) = (self.net.clone(), self.me, self.net.find_host(leader));
+        let net = self.net.clone();
+        let me = self.me;
+        let to = self.net.find_host(leader);
         Box::pin(async move {
             let to = to.ok_or_else(|| PeerError::Unreachable("no such host".to_owned()))?;
             net.count_many("forwarded", (request.path_and_query != Rpc::Control.path()).into());

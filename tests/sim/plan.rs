@@ -259,9 +259,12 @@ impl Plan {
     /// This plan for a check on a cluster of its own, without background faults.
     pub fn without_faults(&self) -> Self {
         let mut plan = self.clone();
-        (plan.network.loss_per_mille, plan.network.slow_one_in) = (0, 0);
-        (plan.network.duplicates_per_mille, plan.state_max_bytes) = (0, 0);
-        (plan.has_secret, plan.is_legacy_mode) = (false, false);
+        plan.network.loss_per_mille = 0;
+        plan.network.slow_one_in = 0;
+        plan.network.duplicates_per_mille = 0;
+        plan.state_max_bytes = 0;
+        plan.has_secret = false;
+        plan.is_legacy_mode = false;
         plan.snapshot_decode_time = Duration::ZERO;
         plan.has_backups = false;
         plan

@@ -43,7 +43,8 @@ impl Simulation {
         let backup = Backup::new(copy, Content::KeysAndHistory, now_unix_ms).unwrap();
         // The leader may have a damaged table.
         let bytes = backup.chunks().collect::<Result<Vec<_>, _>>().ok()?.concat();
-        let (header, permanent_keys) = (backup.header.clone(), self.permanent_keys(leader));
+        let header = backup.header.clone();
+        let permanent_keys = self.permanent_keys(leader);
         Some(TakenBackup { bytes, header, taken_at: Instant::now(), permanent_keys })
     }
 
@@ -53,7 +54,8 @@ impl Simulation {
 
     pub async fn check_restores(&mut self, backup: &TakenBackup) {
         let dir = tempfile::tempdir().unwrap();
-        let (file, mut used) = (dir.path().join("backup"), self.checks.applied());
+        let file = dir.path().join("backup");
+        let mut used = self.checks.applied();
         if self.plan.seed.is_multiple_of(3) {
             let mut run = self.new_cluster(3, backup, &file);
             let result = run.restore_with_faults(backup, &file).await;

@@ -159,7 +159,8 @@ pub async fn run(plan: Plan) -> Report {
             last_readers.push(reader.await.unwrap());
         }
         let watcher = watcher.await.unwrap();
-        let (counted, balances) = (counter.await.unwrap(), bank.await.unwrap());
+        let counted = counter.await.unwrap();
+        let balances = bank.await.unwrap();
         for client in
             lease_clients.into_iter().chain(lock_clients).chain(filler).chain(token_client)
         {
@@ -642,7 +643,8 @@ impl Simulation {
     async fn heal_all(&mut self) {
         self.net.heal();
         let mut conditions = self.plan.network;
-        (conditions.loss_per_mille, conditions.slow_one_in) = (0, 0);
+        conditions.loss_per_mille = 0;
+        conditions.slow_one_in = 0;
         self.net.set_conditions(conditions);
         self.net.record_event("all faults healed");
         let pending = std::mem::take(&mut self.scheduled);
@@ -741,13 +743,15 @@ impl Simulation {
         let members = self.converged_members().unwrap_or_default();
         for number in 0..FINAL_ROUNDS {
             for at in &members {
-                let (key, value) = (format!("end-{number}"), format!("end-{at}-{number}"));
+                let key = format!("end-{number}");
+                let value = format!("end-{at}-{number}");
                 let condition = Condition::None;
                 let put = Change::Put { key: key.clone(), value: value.clone(), condition };
                 // Clients with an odd number ask the node to forward requests, the others do not.
                 let client = 1000 + number;
                 let (put, _) = clients.execute(client, *at, Action::Change(put)).await;
-                let (key_again, condition) = (key.clone(), Condition::Absent);
+                let key_again = key.clone();
+                let condition = Condition::Absent;
                 let refused = Change::Put { key: key_again, value: value + "b", condition };
                 let (refused, _) = clients.execute(client, *at, Action::Change(refused)).await;
                 let get = Action::Get { key, consistency: Consistency::Linearizable };

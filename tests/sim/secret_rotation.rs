@@ -47,7 +47,8 @@ impl Simulation {
     /// Gives the cluster its first secret, if this run has one.
     pub fn init_secret(&mut self) {
         if self.plan.has_secret {
-            let (keys, next) = (vec![Key::new()], Instant::now());
+            let keys = vec![Key::new()];
+            let next = Instant::now();
             self.distribute_secret(SecretRotation { keys, passes: 0, next });
         }
     }

@@ -64,7 +64,8 @@ impl Simulation {
 
     /// Runs before a start, because a repair would hide a missing file afterwards.
     pub fn check_durable_tables(&mut self, at: usize) {
-        let (host, dir) = (&self.hosts[at], Path::new("/data"));
+        let host = &self.hosts[at];
+        let dir = Path::new("/data");
         let os = Os {
             clock: host.clock(),
             disk: Arc::new(host.disk.clone()),

@@ -48,8 +48,8 @@ impl TokenClient {
         while *self.clients.running.borrow() {
             self.pause(3_000).await;
             self.rounds += 1;
-            let (name, prefix) =
-                (format!("visitor-{}", self.rounds), format!("visit-{}/", self.rounds));
+            let name = format!("visitor-{}", self.rounds);
+            let prefix = format!("visit-{}/", self.rounds);
             if let Some(token) = self.create_token(&name, &prefix).await {
                 self.run_round(&name, TokenRound { token, prefix, ..TokenRound::default() }).await;
             }
@@ -186,7 +186,8 @@ impl TokenClient {
         let grant = Request::post("/v1/leases?timeout=900ms").header("idempotency-key", &id);
         let grant = grant.body(Bytes::from_static(br#"{"ttl":"20s"}"#)).unwrap();
         let (200, granted) = self.send_once(grant).await else { return };
-        let (key, lease) = (format!("{}own", round.prefix), granted["lease"].as_str().unwrap());
+        let key = format!("{}own", round.prefix);
+        let lease = granted["lease"].as_str().unwrap();
         if let (200, reply) = self.put(&format!("{key}?lease={lease}&"), &round.token).await {
             self.report_violation(format!("a key was attached to a foreign lease: {reply}"));
         }

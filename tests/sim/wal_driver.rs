@@ -80,11 +80,13 @@ pub fn spawn(
     latency: impl FnMut() -> Duration + Send + 'static,
 ) -> (Handle, LogTask) {
     let OpenedLog { writer, log, .. } = opened;
-    let (queue, wakeup) = (Mutex::default(), Notify::new());
+    let queue = Mutex::default();
+    let wakeup = Notify::new();
     let shared = Arc::new(Shared { queue, wakeup, writer: Mutex::new(Some(writer)), disk });
     let handle = log.handle(Arc::new(TaskQueue(shared.clone())));
     shared.disk.record_synced_term(&handle);
-    let (driven, log) = (shared.clone(), handle.clone());
+    let driven = shared.clone();
+    let log = handle.clone();
     let _task = process.spawn(async move { driven.drive(&log, latency).await });
     (handle, LogTask(shared))
 }
@@ -144,7 +146,8 @@ impl Shared {
 
     fn take_batch(&self, batch_bytes: u64) -> Vec<Request> {
         let mut waiting = self.queue.lock().unwrap();
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while bytes < batch_bytes
             && let Some(request) = waiting.requests.pop_front()
         {

@@ -122,7 +122,8 @@ impl Watcher {
     /// Discards the records up to the oldest known change. Afterwards no node may show it.
     async fn discard(&mut self, node: usize) {
         let Some(line) = self.lines.front() else { return };
-        let (index, key) = (line["index"].as_u64().unwrap(), key(&line["changes"][0]));
+        let index = line["index"].as_u64().unwrap();
+        let key = key(&line["changes"][0]);
         let request = Request::delete(format!("/v1/log?until={index}")).body(Bytes::new());
         let response = self.send_once(node, request.unwrap()).await;
         let Some(response) = response.filter(|response| response.status == 200) else { return };
@@ -232,9 +233,11 @@ impl Watcher {
     /// Reads one of the changes again, and all changes of its key.
     async fn check_key_history(&mut self, node: usize) {
         let (Some(first), Some(last)) = (self.lines.front(), self.lines.back()) else { return };
-        let (first, last) = (first["index"].as_u64(), last["index"].as_u64());
+        let first = first["index"].as_u64();
+        let last = last["index"].as_u64();
         let line = &self.lines[self.random.random_range(0..self.lines.len())];
-        let (index, change) = (&line["index"], &line["changes"][0]);
+        let index = &line["index"];
+        let change = &line["changes"][0];
         let key = key(change);
         let at = format!("/v1/kv/{key}?at={index}");
         let Some(SimResponse { status, body, .. }) = self.get(node, &at).await else { return };
@@ -297,7 +300,8 @@ fn as_damaged(mut item: Value) -> Value {
 fn change(keys: &mut Keys, changes: &[Value], index: u64) -> Option<String> {
     for change in changes {
         let mut item = change.as_object().unwrap().clone();
-        let (op, prev) = (item.remove("op").unwrap(), item.remove("prev"));
+        let op = item.remove("op").unwrap();
+        let prev = item.remove("prev");
         let key = key(change);
         let before = if op == "put" {
             if item["modify_index"] != index {

@@ -432,7 +432,8 @@ impl Cluster {
     /// Like `add_joiner`, but takes the value of `--join`.
     pub fn add_joiner_with_urls(&mut self, urls: &str, flags: &[&str]) -> usize {
         let position = self.nodes.len();
-        let (name, port) = (format!("node{}", position + 1), self.ports.at(position));
+        let name = format!("node{}", position + 1);
+        let port = self.ports.at(position);
         let data_dir = self.dir.path().join(&name);
         let mut arguments: Vec<String> = [
             "--node-id",

@@ -46,7 +46,8 @@ impl Collector {
     /// A collector with TLS, and its self-signed certificate for 127.0.0.1 as PEM.
     pub fn start_with_tls() -> (Self, String) {
         let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        let (chain, key) = (vec![own.cert.der().clone()], own.signing_key.into());
+        let chain = vec![own.cert.der().clone()];
+        let key = own.signing_key.into();
         bitacora_security::install_crypto_provider();
         let provider = rustls::crypto::CryptoProvider::get_default().unwrap().clone();
         let config = rustls::ServerConfig::builder_with_provider(provider)

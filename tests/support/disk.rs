@@ -26,7 +26,8 @@ pub const EXIT_DISK_FAILED: i32 = 75;
 /// Flags for nodes on such disks, because the files of these nodes are smaller than usual.
 pub fn flags() -> [String; 4] {
     let number = |number: u64| number.to_string();
-    let (segment, reserve) = ("--segment-size-bytes", "--disk-reserve-bytes");
+    let segment = "--segment-size-bytes";
+    let reserve = "--disk-reserve-bytes";
     [segment.to_owned(), number(SEGMENT_BYTES), reserve.to_owned(), number(RESERVE_BYTES)]
 }
 
@@ -48,7 +49,8 @@ pub struct LoopDisk {
 impl LoopDisk {
     /// Creates and mounts a new disk.
     pub fn create(image_dir: &Path, name: &str) -> Self {
-        let (mount_point, image) = (image_dir.join(name), image_dir.join(format!("{name}.img")));
+        let mount_point = image_dir.join(name);
+        let image = image_dir.join(format!("{name}.img"));
         File::create(&image).unwrap().set_len(DISK_BYTES).unwrap();
         run_tool("mkfs.ext4", &["-q", "-F", "-m", "0", image.to_str().unwrap()]);
         fs::create_dir_all(&mount_point).unwrap();

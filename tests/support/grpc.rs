@@ -84,7 +84,8 @@ impl Client {
         let mut requests = self.runtime.block_on(requests.ready()).unwrap();
         let (response, send_stream) =
             requests.send_request(request.body(()).unwrap(), false).unwrap();
-        let (runtime, response) = (self.runtime.clone(), Some(response));
+        let runtime = self.runtime.clone();
+        let response = Some(response);
         Stream { runtime, send_stream, response, responses: None, unread: BytesMut::new() }
     }
 

@@ -60,7 +60,8 @@ impl Request {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let (method, target) = (&self.method, &self.target);
+        let method = &self.method;
+        let target = &self.target;
         let mut head = format!("{method} {target} HTTP/1.1\r\n");
         if !self.has_header("Host") {
             head.push_str("Host: 127.0.0.1\r\n");
@@ -401,7 +402,8 @@ impl JsonStream {
         let mut has_new_line = true;
         loop {
             if has_new_line && let Some((one, rest)) = self.text.split_once(delimiter) {
-                let (one, rest) = (one.to_owned(), rest.to_owned());
+                let one = one.to_owned();
+                let rest = rest.to_owned();
                 self.text = rest;
                 match self.parse_entry(&one) {
                     Some(entry) if self.skips_bookmarks && entry.get("staleness_ms").is_some() => {

@@ -152,7 +152,8 @@ impl Network {
         switch.run("ip link set br0 up");
         let nodes = (0..count).map(|node_index| {
             let node = Namespace::new();
-            let (veth, address) = (format!("node{node_index}"), address(node_index));
+            let veth = format!("node{node_index}");
+            let address = address(node_index);
             let theirs = format!("peer name eth0 netns {}", node.thread);
             switch.run(&format!("ip link add {veth} type veth {theirs}"));
             switch.run(&format!("ip link set {veth} master br0 up"));

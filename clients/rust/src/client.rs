@@ -374,7 +374,8 @@ impl Client {
     ) -> Result<RawResponse, TransportError> {
         let left = deadline.saturating_duration_since(Instant::now());
         let response = self.send_http(&request.with_remaining_time(left), &url, Some(left)).await?;
-        let (status, headers) = (response.status().as_u16(), response.headers().clone());
+        let status = response.status().as_u16();
+        let headers = response.headers().clone();
         let body = response.bytes().await;
         let body = body.map_err(|error| TransportError {
             sent: true,
@@ -415,7 +416,8 @@ impl Client {
             let length = response.content_length();
             return Ok(Download { url, length, response, idle_timeout, buffer: BytesMut::new() });
         }
-        let (status, headers) = (response.status().as_u16(), response.headers().clone());
+        let status = response.status().as_u16();
+        let headers = response.headers().clone();
         let body = timeout(self.timeout, response.bytes()).await;
         let body = body.ok().and_then(Result::ok).unwrap_or_default();
         Err(error_from_response(url, &RawResponse { status, headers, body }, request.kind))
@@ -783,10 +785,8 @@ mod tests {
         let mut client = Client::new(&urls, Duration::from_secs(5)).unwrap();
         // Nothing listens on this port during the test.
         drop(down);
-        let (mine, other) = (
-            axum::serve(mine, single_member_node("mine")),
-            axum::serve(other, single_member_node("other")),
-        );
+        let mine = axum::serve(mine, single_member_node("mine"));
+        let other = axum::serve(other, single_member_node("other"));
         tokio::select! {
             are_known = client.discover_members() => assert!(are_known),
             _ = async { mine.await } => panic!("the node ended"),

@@ -31,9 +31,11 @@ where
     let shares = u32::try_from(urls.len()).unwrap_or(u32::MAX).saturating_add(1);
     let share = deadline.saturating_duration_since(started) / shares;
     let hedge_delay = HEDGE_DELAY.min(share);
-    let (mut untried, mut in_flight) = (urls.iter().cloned(), FuturesUnordered::new());
+    let mut untried = urls.iter().cloned();
+    let mut in_flight = FuturesUnordered::new();
     let mut silent: Vec<String> = Vec::new();
-    let (mut fallback, mut failed) = (None, Vec::new());
+    let mut fallback = None;
+    let mut failed = Vec::new();
     loop {
         if let Some(url) = untried.next() {
             silent.push(url.clone());

@@ -40,7 +40,8 @@ impl Client {
 
     /// All keys with a prefix and their values, in order.
     pub async fn list(&self, prefix: &str) -> Result<Vec<Item>, Error> {
-        let (mut items, mut cursor) = (Vec::new(), None);
+        let mut items = Vec::new();
+        let mut cursor = None;
         loop {
             let request = Request::new(Method::GET, "/v1/kv")
                 .query("prefix", Some(prefix))

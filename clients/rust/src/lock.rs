@@ -175,7 +175,8 @@ impl Lock {
         let client = self.client.with_timeout(self.client.timeout.min(self.ttl / 4));
         let mut reason = UNCONFIRMED_REASON.to_owned();
         loop {
-            let (sent_at, valid_until) = (Instant::now(), *lock(&self.valid_until));
+            let sent_at = Instant::now();
+            let valid_until = *lock(&self.valid_until);
             if sent_at >= valid_until {
                 return reason;
             }

@@ -86,7 +86,8 @@ impl Account {
     /// Returns the budget of a request whose tenant is known. Evicts a connection that exceeds its
     /// allowance without ever having shown valid credentials.
     pub fn budget(&self, tenant: Tenant, class: Class) -> Budget {
-        let (mut ledger, id) = (self.ledger(), self.0.id);
+        let mut ledger = self.ledger();
+        let id = self.0.id;
         if tenant != Tenant::Anonymous {
             ledger.transfer(id, &tenant);
         }
@@ -438,7 +439,8 @@ impl Budget {
         let Some(BudgetInner { account, tenant, class }) = self.0.as_deref() else {
             return Ok(WorkPermit::default());
         };
-        let (admission, rivals) = (&account.0.admission, account.ledger().rivals(tenant));
+        let admission = &account.0.admission;
+        let rivals = account.ledger().rivals(tenant);
         let queue = (tenant, *class, resource);
         let permit = admission.0.queues.acquire(queue, cost, rivals, deadline).await;
         permit.ok_or_else(|| admission.record_shortage(resource, tenant))

@@ -178,7 +178,8 @@ impl Ledger {
 
     pub(crate) fn open(&mut self, tenant: Tenant, on_evicted: Arc<Notify>) -> u64 {
         self.clock += 1;
-        let (held, idle_since) = (Amounts::default(), self.clock);
+        let held = Amounts::default();
+        let idle_since = self.clock;
         let entry = Entry { tenant, held, requests: 0, idle_since, is_evicted: false, on_evicted };
         self.accounts.insert(self.clock, entry);
         self.clock
@@ -232,7 +233,8 @@ impl Ledger {
     /// Releases all that an account holds, and tells its connection to end.
     pub(crate) fn evict(&mut self, id: u64) {
         self.update(id, |entry| {
-            (entry.held, entry.is_evicted) = (Amounts::default(), true);
+            entry.held = Amounts::default();
+            entry.is_evicted = true;
             entry.on_evicted.notify_waiters();
         });
     }
@@ -250,7 +252,8 @@ impl Ledger {
         }
         // A higher class or a larger tenant may have caused the excess. Its removal is not the
         // task of this request.
-        let (tenant, own_part) = (entry.tenant.clone(), excess.min(amount).max(1));
+        let tenant = entry.tenant.clone();
+        let own_part = excess.min(amount).max(1);
         let (victim, needed, spares_busy) = match self.larger_tenant(&tenant, pool, amount) {
             Some(larger) => (larger.clone(), own_part, false),
             // New connections are anonymous, so others of their kind must not keep them out.
@@ -335,7 +338,8 @@ impl Ledger {
 
 /// The first accounts that together hold `needed`; `None` if all of them hold less.
 fn take_until(needed: u64, mut accounts: impl Iterator<Item = (u64, u64)>) -> Option<Vec<u64>> {
-    let (mut plan, mut freed) = (Vec::new(), 0_u64);
+    let mut plan = Vec::new();
+    let mut freed = 0_u64;
     while freed < needed {
         let (id, held) = accounts.next()?;
         freed = freed.saturating_add(held);

@@ -110,8 +110,11 @@ impl Admission {
         metrics.admission.memory_max.set(capacity.memory_bytes);
         metrics.machine.memory_max.set(memory.max_bytes);
         metrics.admission.sockets_max.set(capacity.sockets);
-        let (ledger, memory) = (Mutex::new(Ledger::new(capacity)), Arc::new(memory));
-        let (queues, lanes, shortages) = (Queues::default(), Lanes::default(), Mutex::default());
+        let ledger = Mutex::new(Ledger::new(capacity));
+        let memory = Arc::new(memory);
+        let queues = Queues::default();
+        let lanes = Lanes::default();
+        let shortages = Mutex::default();
         Self(Arc::new(Shared { ledger, memory, queues, lanes, shortages, metrics, tasks }))
     }
 
@@ -133,7 +136,8 @@ impl Admission {
     /// Updates the gauges.
     pub fn update_metrics(&self) {
         self.0.metrics.machine.memory.set(self.0.memory.used_bytes().unwrap_or_default());
-        let (ledger, metrics) = (lock(&self.0.ledger), &self.0.metrics.admission);
+        let ledger = lock(&self.0.ledger);
+        let metrics = &self.0.metrics.admission;
         metrics.memory.set(ledger.used(Pool::Memory));
         metrics.sockets.set(ledger.used(Pool::Sockets));
     }
@@ -141,7 +145,8 @@ impl Admission {
     /// Counts a refusal or an eviction at the expense of `tenant`.
     fn record_shortage(&self, resource: Resource, tenant: &Tenant) -> Exhausted {
         self.0.metrics.count_shed(resource, &tenant.to_string());
-        let (mut shortages, at) = (lock(&self.0.shortages), Instant::now());
+        let mut shortages = lock(&self.0.shortages);
+        let at = Instant::now();
         let shortage = Shortage { resource: describe(resource), tenant: tenant.clone(), at };
         if shortages.warned_at.is_none_or(|warned_at| at - warned_at >= WARNING_INTERVAL) {
             shortages.warned_at = Some(at);

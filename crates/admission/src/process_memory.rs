@@ -42,7 +42,8 @@ impl ProcessMemory {
 
     /// `None` if the system does not tell.
     pub fn used_bytes(&self) -> Option<u64> {
-        let (now, mut sample) = (Instant::now(), lock(&self.sample));
+        let now = Instant::now();
+        let mut sample = lock(&self.sample);
         if now >= sample.0 + SAMPLE_MAX_AGE {
             *sample = (now, (self.measure)());
         }

@@ -65,14 +65,16 @@ struct LaneState {
 
 impl Lanes {
     fn find(&self, tenant: &Tenant, class: Class) -> Arc<Lane> {
-        let (mut lanes, key) = (lock(&self.0), (Handle::current().id(), tenant.clone(), class));
+        let mut lanes = lock(&self.0);
+        let key = (Handle::current().id(), tenant.clone(), class);
         if let Some(lane) = lanes.get(&key) {
             return lane.clone();
         }
         if lanes.len() >= UNUSED_LANES_MAX {
             lanes.retain(|_, lane| Arc::strong_count(lane) > 1);
         }
-        let (tenant, state) = (tenant.clone(), Mutex::default());
+        let tenant = tenant.clone();
+        let state = Mutex::default();
         lanes.entry(key).or_insert(Arc::new(Lane { tenant, class, state })).clone()
     }
 }
@@ -105,9 +107,12 @@ impl Lane {
     /// Wakes the next futures. False if none waits.
     fn start_slice(&self, is_contended: bool) -> bool {
         let mut state = lock(&self.state);
-        (state.slice, state.is_contended) = (state.slice + 1, is_contended);
+        state.slice = state.slice + 1;
+        state.is_contended = is_contended;
         let batch = state.waiting.len().min((WAKE_BATCH / self.divisor(&state)) as usize);
-        (state.spent, state.requeued, state.is_throttled) = (Duration::ZERO, 0, batch > 0);
+        state.spent = Duration::ZERO;
+        state.requeued = 0;
+        state.is_throttled = batch > 0;
         state.waiting.drain(..batch);
         batch > 0
     }

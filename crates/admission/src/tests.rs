@@ -85,7 +85,8 @@ async fn a_small_tenant_evicts_the_largest_one_and_never_the_reverse() {
         let (account, budget, busy) = request(&admission, "hog", Class::Regular);
         (account, budget.acquire(bytes), busy)
     };
-    let (small, large) = (hog(20 * MIB), hog(35 * MIB));
+    let small = hog(20 * MIB);
+    let large = hog(35 * MIB);
     let (victim, budget, _busy) = request(&admission, "app", Class::Regular);
     let _held = budget.acquire(10 * MIB).unwrap();
     assert_eq!([&small.0, &large.0].map(is_evicted), [false, true]);
@@ -102,7 +103,8 @@ async fn busy_anonymous_connections_keep_nobody_out_and_nodes_are_never_evicted(
         let permits = (account.admit_connection(1).unwrap(), account.begin_request(1, false));
         (account, permits)
     };
-    let (node, client) = (connect(), connect());
+    let node = connect();
+    let client = connect();
     node.0.identify(&Tenant::Node);
     client.0.identify(&tenant("app"));
     let flood: Vec<_> = (0..100).map(|_| connect()).collect();
@@ -135,7 +137,8 @@ async fn work_waits_only_behind_its_own_tenant_and_class() {
 
 #[tokio::test(start_paused = true)]
 async fn a_flood_of_polls_does_not_delay_another_tenant() {
-    let (admission, polls) = (admission(), AtomicU32::new(0));
+    let admission = admission();
+    let polls = AtomicU32::new(0);
     let run = async |name| {
         let (_, budget, _busy) = request(&admission, name, Class::Regular);
         let poll = pin!(async { polls.fetch_add(1, Ordering::Relaxed) });
@@ -150,7 +153,8 @@ async fn a_flood_of_polls_does_not_delay_another_tenant() {
 #[tokio::test(start_paused = true)]
 async fn an_idle_body_that_is_polled_twice_at_a_time_stops_being_woken() {
     let (_, budget, _busy) = request(&admission(), "app", Class::LongLived);
-    let (mut scheduled, mut wakes) = (budget.scheduled().unwrap(), 0);
+    let mut scheduled = budget.scheduled().unwrap();
+    let mut wakes = 0;
     let idle = std::future::poll_fn(|cx| {
         // The first polls use up a slice.
         for _ in 0..if wakes == 0 { 1000 } else { 2 } {
@@ -179,7 +183,8 @@ async fn near_the_limit_of_the_process_only_critical_requests_pass_and_streams_e
 #[tokio::test(start_paused = true)]
 async fn every_kind_of_client_is_a_rival() {
     for rival in ["token:other", "cert:kube", "address:127.0.0.1"] {
-        let (admission, rival) = (admission(), Tenant::parse_client(rival).unwrap());
+        let admission = admission();
+        let rival = Tenant::parse_client(rival).unwrap();
         drop(admission.open_account(Tenant::Anonymous).budget(rival, Class::Regular));
         assert_eq!(lock(&admission.0.ledger).rivals(&tenant("flood")), 1);
     }

@@ -98,7 +98,8 @@ async fn query_all_nodes(
     let mut pending: FuturesUnordered<_> = client.urls().iter().cloned().map(query).collect();
     let mut unresponsive: BTreeMap<String, String> =
         client.urls().iter().map(|url| (url.clone(), "no response yet".to_owned())).collect();
-    let (mut views, mut denied) = (Vec::new(), None);
+    let mut views = Vec::new();
+    let mut denied = None;
     // Each request has its own, shorter deadline.
     let mut deadline = Instant::now() + Duration::from_mins(1);
     while let Ok(Some((url, response))) = timeout_at(deadline, pending.next()).await {
@@ -207,7 +208,8 @@ mod tests {
     #[test]
     fn diagnosis_with_newest_leader_wins() {
         let view = |served_by: &str, leader: Option<&str>, term| {
-            let (served_by, leader) = (served_by.to_owned(), leader.map(str::to_owned));
+            let served_by = served_by.to_owned();
+            let leader = leader.map(str::to_owned);
             (Diagnosis { served_by, leader, term, ..Diagnosis::default() }, String::new())
         };
         let chosen = |mut views| take_best_diagnosis(&mut views).map(|(view, _)| view.served_by);

@@ -133,7 +133,8 @@ mod tests {
 
     fn refused(status: u16, outcome: Option<Outcome>, kind: RequestKind, body: &str) -> CliError {
         let problem = Box::new(Problem { status, code: "x".into(), outcome, ..Problem::default() });
-        let (url, body) = ("http://127.0.0.1:5000".into(), body.into());
+        let url = "http://127.0.0.1:5000".into();
+        let body = body.into();
         Error::Refused { url, problem, body, kind }.into()
     }
 
@@ -159,7 +160,9 @@ mod tests {
         }
         let code = "key_not_found".to_owned();
         let problem = Box::new(Problem { status: 404, code, ..Problem::default() });
-        let (url, body, kind) = (String::new(), String::new(), RequestKind::Read);
+        let url = String::new();
+        let body = String::new();
+        let kind = RequestKind::Read;
         let missing = Error::Refused { url, problem, body, kind };
         assert_eq!(CliError::from(missing).exit_code(), Exit::NotFound);
     }
@@ -168,7 +171,9 @@ mod tests {
     fn a_missing_right_has_an_exit_code_of_its_own() {
         for code in ["unauthenticated", "permission_denied"] {
             let problem = Problem { status: 403, code: code.into(), ..Problem::default() };
-            let (url, body, kind) = (String::new(), String::new(), RequestKind::Write);
+            let url = String::new();
+            let body = String::new();
+            let kind = RequestKind::Write;
             let denied = Error::Refused { url, problem: Box::new(problem), body, kind };
             assert_eq!(CliError::from(denied).exit_code(), Exit::Denied);
         }

@@ -281,7 +281,8 @@ mod tests {
         let text = format_faults(&faults(pause));
         assert!(!text.contains("heal") && text.contains("cannot be woken up earlier"), "{text}");
         let lost = || {
-            let (url, why) = ("http://a:5000".into(), "no response in time".into());
+            let url = "http://a:5000".into();
+            let why = "no response in time".into();
             CliError::from(Error::ConnectionLost { url, reason: why, kind: RequestKind::Read })
         };
         let healed = add_pause_hint(FaultCommand::Heal, "a", lost()).to_string();

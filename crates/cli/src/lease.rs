@@ -60,7 +60,9 @@ pub async fn lease(args: LeaseArgs) -> Result<Exit, CliError> {
 }
 
 async fn list(client: ClientArgs) -> Result<Exit, CliError> {
-    let (http, mut cursor, mut rows) = (client.client()?, None, Vec::new());
+    let http = client.client()?;
+    let mut cursor = None;
+    let mut rows = Vec::new();
     loop {
         let request = Request::new(Method::GET, PATH).query("cursor", cursor);
         let request = request.timeout(client.timeout);

@@ -126,7 +126,8 @@ pub async fn print_log(mut args: LogArgs) -> Result<Exit, CliError> {
     if let Some(exit) = args.client.print_curl_if_requested(&pages.request(args.limit))? {
         return Ok(exit);
     }
-    let (mut newest_first, mut is_empty) = (Vec::new(), true);
+    let mut newest_first = Vec::new();
+    let mut is_empty = true;
     let is_open = pages
         .for_each(|text| {
             is_empty = false;

@@ -50,10 +50,10 @@ pub async fn login(args: LoginArgs) -> Result<Exit, CliError> {
     };
     let client = Client::with_credentials(urls_or_default(args.urls), TIMEOUT, credentials)?;
     let response = client.send(&whoami_request()).await?;
-    let (token, details): (bitacora_api::Token, serde_json::Value) =
-        (response.json()?, response.json()?);
-    let (urls, Credentials { token: token_text, ca }) =
-        (client.urls().to_vec(), client.credentials().clone());
+    let token: bitacora_api::Token = response.json()?;
+    let details: serde_json::Value = response.json()?;
+    let urls = client.urls().to_vec();
+    let Credentials { token: token_text, ca } = client.credentials().clone();
     let nodes = urls.join(",");
     SavedLogin { urls, token: token_text, ca }.save()?;
     args.format.print(&serde_json::json!({"urls": client.urls(), "token": details}), || {

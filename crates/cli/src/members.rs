@@ -50,7 +50,8 @@ mod tests {
             stream
         };
         let client = Client::new([&url], Duration::from_secs(5)).unwrap();
-        let (name, url) = ("node1".to_owned(), advertised.map_or(url, str::to_owned));
+        let name = "node1".to_owned();
+        let url = advertised.map_or(url, str::to_owned);
         let listed = vec![ClusterMember { name, url, ..ClusterMember::default() }];
         let cluster = Cluster { cluster_id: "mine".into(), members: listed, ..Cluster::default() };
         tokio::join!(resolve_member_urls(&client, &cluster), other).0

@@ -66,7 +66,8 @@ impl Progress {
         if bar.is_hidden() && bar.elapsed() >= last_line.saturating_add(LINE_INTERVAL) {
             *last_line = bar.elapsed();
             let total = bar.length().map(|total| format!(" of {}", format(total)));
-            let (step, done) = (bar.message(), format(bar.position()));
+            let step = bar.message();
+            let done = format(bar.position());
             output::print_stderr(&format!("{step}: {done}{}", total.unwrap_or_default()));
         }
     }

@@ -13,7 +13,9 @@ pub fn example_toml() -> String {
          # Generated from crates/config by: UPDATE_GENERATED=1 cargo test --test config\n",
     );
     for row in OPTIONS {
-        let (name, default, doc) = (row.name, row.default, wrap_as_comment(row.help));
+        let name = row.name;
+        let default = row.default;
+        let doc = wrap_as_comment(row.help);
         // Writing to a String does not fail.
         let _ = write!(out, "\n{doc}# ({})\n#{name} = {default}\n", row.describe_values());
     }
@@ -28,7 +30,9 @@ pub fn markdown_table() -> String {
         if matches!(row.kind, OptionKind::Text(_) | OptionKind::Switch(_)) {
             value = format!("`{}`", value.replace('|', "\\|"));
         }
-        let (name, default, doc) = (row.name, row.default, row.help);
+        let name = row.name;
+        let default = row.default;
+        let doc = row.help;
         let _ = writeln!(out, "| `{name}` | `{default}` | {value} | {doc} |");
     }
     out

@@ -80,7 +80,8 @@ impl Config {
     /// Sets `memory_max_bytes` and its parts. The rest, about a third, is for the versions of
     /// keys that a snapshot keeps while it is written, and for the allocator.
     pub fn divide_memory(&mut self, total_bytes: u64) {
-        let (log, limits) = (LogConfig::default(), LimitsConfig::default());
+        let log = LogConfig::default();
+        let limits = LimitsConfig::default();
         self.limits.memory_max_bytes = total_bytes;
         self.limits.state_max_bytes = total_bytes / MEMORY_PER_STATE_BYTE;
         self.limits.requests_max_bytes = total_bytes / 5;

@@ -50,7 +50,9 @@ impl Location {
             }
             Self::Remote { provider, bucket, path } => {
                 let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
-                let (provider, bucket, path) = (*provider, bucket.clone(), parent.to_owned());
+                let provider = *provider;
+                let bucket = bucket.clone();
+                let path = parent.to_owned();
                 (!name.is_empty()).then_some((Self::Remote { provider, bucket, path }, name))
             }
         }

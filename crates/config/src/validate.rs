@@ -127,12 +127,14 @@ impl Validator {
 
     fn check_timing(&mut self) {
         let timing = self.draft.timing.clone();
-        let (heartbeat, min, max) =
-            (timing.heartbeat_interval, timing.election_timeout_min, timing.election_timeout_max);
+        let heartbeat = timing.heartbeat_interval;
+        let min = timing.election_timeout_min;
+        let max = timing.election_timeout_max;
         let ms = |duration: Duration| format!("{} ms", duration.as_millis());
         let names = ["heartbeat_interval", "election_timeout_min"];
         self.require(heartbeat.saturating_mul(2) < min, &names, || {
-            let (heartbeat, min) = (ms(heartbeat), ms(min));
+            let heartbeat = ms(heartbeat);
+            let min = ms(min);
             format!(
                 "expected an election timeout of more than two heartbeats, so that one lost \
                  heartbeat does not cause an election; found {heartbeat} and {min}"
@@ -140,7 +142,8 @@ impl Validator {
         });
         let names = ["election_timeout_min", "election_timeout_max"];
         self.require(min < max, &names, || {
-            let (min, max) = (ms(min), ms(max));
+            let min = ms(min);
+            let max = ms(max);
             format!(
                 "expected the minimum to be less than the maximum, so that not all nodes start \
                  an election at the same moment; found {min} and {max}"

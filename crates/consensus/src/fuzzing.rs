@@ -63,7 +63,8 @@ pub fn fuzz_messages(bytes: &[u8]) {
 
 fn check_envelope(body: &Bytes) {
     let address = |node| NodeIdentity { cluster: ClusterId::from_bytes([7; 16]), node };
-    let (me, other) = (address(RaftId::new(1)), address(RaftId::new(2)));
+    let me = address(RaftId::new(1));
+    let other = address(RaftId::new(2));
     if let Ok((from, inside)) = open(me, body) {
         let sealed = seal(NodeIdentity { node: from, ..me }, me.node, &inside);
         assert_eq!(sealed, *body, "an envelope");
@@ -185,7 +186,8 @@ fn check_snapshot(bytes: &[u8]) {
 }
 
 fn check_identity(bytes: &[u8]) {
-    let (disk, dir) = (MemDisk::new(), Path::new("data"));
+    let disk = MemDisk::new();
+    let dir = Path::new("data");
     for bytes in [bytes.to_vec(), with_checksum_line(bytes)] {
         disk.put(&dir.join(identity::FILE_NAME), &bytes);
         let Ok(read) = identity::load(&disk, dir) else { continue };

@@ -39,7 +39,8 @@ impl Raft {
 
     /// Calls `inherit` with the leases of the leader before `term`, if that node responds.
     pub async fn query_previous_leases(&self, term: Term, inherit: impl Fn(&[RemainingLease])) {
-        let (context, members) = (self.context(), self.status().members);
+        let context = self.context();
+        let members = self.status().members;
         let query = async |member: &Member| {
             let mut from = 1;
             loop {

@@ -22,7 +22,8 @@ const STARTUP_GRACE_LEASES: u32 = 5;
 
 impl Consensus {
     pub(super) fn spawn_monitor(&self) {
-        let (this, context) = (self.clone(), self.raft.context());
+        let this = self.clone();
+        let context = self.raft.context();
         let stop = context.tasks.stop_token();
         let mut changes = self.raft.watch_leadership();
         context.metrics.follower.set_timing_options(&context.timing);
@@ -55,7 +56,8 @@ impl Consensus {
 
     fn update_metrics(&self, status: &Status, now: Duration, floor: Option<Index>) {
         let metrics = &self.raft.context().metrics;
-        let (raft, state) = (&metrics.raft, &metrics.state);
+        let raft = &metrics.raft;
+        let state = &metrics.state;
         let index = |index: Option<Index>| index.map_or(0, Index::get);
         raft.is_leader.set_bool(status.role == Role::Leader);
         raft.state.set_one_hot(match status.role {
@@ -87,7 +89,8 @@ impl Consensus {
     /// Exports what this leader knows about its followers. On any other node these series are
     /// removed.
     fn update_peer_metrics(&self, status: &Status, now: Duration, floor: Option<Index>) {
-        let (metrics, followers) = (&self.raft.context().metrics, self.raft.followers());
+        let metrics = &self.raft.context().metrics;
+        let followers = self.raft.followers();
         if status.role != Role::Leader {
             metrics.set_visible_peers(&[]);
             metrics.raft.voters_healthy.set(0);
@@ -140,8 +143,11 @@ struct Monitor {
 
 impl Monitor {
     fn new(started_at: Duration) -> Self {
-        let (leader, leads, floor, candidate_term, leaderless_since) =
-            (None, None, None, None, None);
+        let leader = None;
+        let leads = None;
+        let floor = None;
+        let candidate_term = None;
+        let leaderless_since = None;
         Self {
             leader,
             warned_at: None,
@@ -188,7 +194,8 @@ impl Monitor {
             raft.elections.increment(ElectionResult::Won);
             raft.leader_start.set_unix_ms(context.os.clock.wall_unix_ms());
         }
-        (self.leader_term, self.candidate_term) = (leads, candidate_term);
+        self.leader_term = leads;
+        self.candidate_term = candidate_term;
     }
 
     /// Measures the time without a leader, and counts missed heartbeats. openraft reports the last
@@ -196,7 +203,8 @@ impl Monitor {
     /// when it is silent for longer than the longest election timeout.
     fn track_leaderless_time(&mut self, consensus: &Consensus, status: &Status, now: Duration) {
         let context = consensus.raft.context();
-        let (raft, follower) = (&context.metrics.raft, &context.metrics.follower);
+        let raft = &context.metrics.raft;
+        let follower = &context.metrics.follower;
         let leads = status.role == Role::Leader;
         if leads {
             let is_alone = status.voter_count() == 1;
@@ -225,9 +233,11 @@ impl Monitor {
 
     /// Logs one line for each change of the leader, and when a lost leader is back.
     fn log_leader(&mut self, consensus: &Consensus, status: &Status) {
-        let (context, term) = (consensus.raft.context(), status.term);
+        let context = consensus.raft.context();
+        let term = status.term;
         let Some(leader) = status.leader() else { return };
-        let (peer, is_me) = (leader.into(), leader.node == context.me.node);
+        let peer = leader.into();
+        let is_me = leader.node == context.me.node;
         let was_lost = self.warned_at.take().is_some();
         let before = self.leader.replace((term, leader.node));
         if before != self.leader {
@@ -241,7 +251,8 @@ impl Monitor {
 
     /// Warns if there has been no leader with a majority for longer than an election takes.
     fn warn_leaderless(&mut self, consensus: &Consensus, status: &Status, since: Duration) {
-        let (raft, now) = (&consensus.raft, consensus.raft.now());
+        let raft = &consensus.raft;
+        let now = consensus.raft.now();
         // After a start, the other nodes may still be starting.
         let grace = if self.leader.is_some() {
             raft.leader_lease()
@@ -254,7 +265,8 @@ impl Monitor {
         self.warned_at = Some(now);
         // An empty node learns the members, and so the leader, from its snapshot.
         if let Some(snapshot) = raft.incoming_snapshot().filter(|_| status.members.is_empty()) {
-            let (received_bytes, total_bytes) = (snapshot.received, snapshot.total);
+            let received_bytes = snapshot.received;
+            let total_bytes = snapshot.total;
             let message = "receiving a snapshot from the leader";
             return tracing::info!(event = "catching_up", received_bytes, total_bytes, "{message}");
         }

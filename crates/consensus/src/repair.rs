@@ -33,7 +33,8 @@ const _: () = assert!(RecordsResponse::MAX_BYTES <= bitacora_peer::RESPONSE_MAX_
 
 impl Consensus {
     pub(super) fn spawn_repair_task(&self) {
-        let (raft, tasks) = (self.raft.clone(), &self.raft.context().tasks);
+        let raft = self.raft.clone();
+        let tasks = &self.raft.context().tasks;
         let stop = tasks.stop_token();
         tasks.spawn("storage-repair", OnError::StopNode, async move {
             // Cancel-safe: the node stops.
@@ -49,7 +50,8 @@ impl Consensus {
 async fn scrub(raft: &Raft) {
     loop {
         // New files would keep a pass from ever ending.
-        let (mut next, last) = (0, raft.storage().last_file_number());
+        let mut next = 0;
+        let last = raft.storage().last_file_number();
         while next <= last {
             let storage = raft.storage().clone();
             let scrubbed =
@@ -63,13 +65,17 @@ async fn scrub(raft: &Raft) {
 }
 
 async fn repair_when_damaged(raft: &Raft) -> io::Result<()> {
-    let (mut known, mut pause, mut due, mut attempts) =
-        ((Vec::new(), None), POLL_INTERVAL, Instant::now(), 0);
+    let mut known = (Vec::new(), None);
+    let mut pause = POLL_INTERVAL;
+    let mut due = Instant::now();
+    let mut attempts = 0;
     loop {
         sleep(POLL_INTERVAL).await;
         let found = (raft.storage().damaged_tables(), raft.blocked_apply());
         if found != known {
-            (known, pause, attempts) = (found, POLL_INTERVAL, 0);
+            known = found;
+            pause = POLL_INTERVAL;
+            attempts = 0;
         } else if Instant::now() < due {
             continue;
         }
@@ -165,7 +171,8 @@ pub(super) async fn handle_records(raft: &Raft, body: Bytes) -> Result<Bytes, Re
     if raft.divergence().is_suspect() {
         return Err(Refusal::new(RefusalReason::NotReady, "the state of this node may be wrong"));
     }
-    let (storage, view) = (raft.storage().clone(), raft.view().blocking());
+    let storage = raft.storage().clone();
+    let view = raft.view().blocking();
     let read = move || storage.read_records(&view, &request).encode_to_vec().into();
     let response = raft.context().tasks.spawn_blocking("storage-records", read).await;
     response.map_err(|error| Refusal::new(RefusalReason::NotReady, error))

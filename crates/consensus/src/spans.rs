@@ -250,7 +250,8 @@ mod tests {
         assert_eq!(batch.parent, write(1));
         assert_eq!(batch.links, vec![write(1), write(2)]);
         assert_eq!((batch.started, batch.ended), (ms(10), ms(25)), "from the queue to the disk");
-        let (append, fsync) = (named(&finished, "wal.append"), named(&finished, "wal.fsync"));
+        let append = named(&finished, "wal.append");
+        let fsync = named(&finished, "wal.fsync");
         assert_eq!((append.parent, fsync.parent), (batch.context, batch.context));
         assert_eq!((fsync.started, fsync.ended), (ms(21), ms(25)));
         assert_eq!(

@@ -104,7 +104,8 @@ impl Consensus {
     fn members_blocking_upgrade(&self, format: Format) -> (Vec<NodeName>, Vec<NodeName>) {
         let members = self.raft.effective_membership();
         let me = self.raft.context().me.node.get();
-        let (mut outdated, mut unresponsive) = (Vec::new(), Vec::new());
+        let mut outdated = Vec::new();
+        let mut unresponsive = Vec::new();
         for (id, member) in members.membership().nodes().filter(|(id, _)| **id != me) {
             match self.raft.followers().supported_format(RaftId::new(*id)) {
                 Some(known) if known >= format => {}

@@ -65,7 +65,8 @@ fn verify_hash(file: &mut (impl Read + Seek)) -> Result<u64, Error> {
         return Err(Error::NoHash);
     }
     file.rewind()?;
-    let (mut hash, mut buffer) = (digest::Context::new(&digest::SHA256), Vec::new());
+    let mut hash = digest::Context::new(&digest::SHA256);
+    let mut buffer = Vec::new();
     let mut database = file.take(length - HASH_BYTES);
     while database.by_ref().take(1 << 20).read_to_end(&mut buffer)? > 0 {
         hash.update(&buffer);
@@ -88,12 +89,16 @@ pub(crate) fn import_database(
         return Err(Error::Corrupt("it is a bbolt database, but not one of etcd"));
     }
     // The first pass finds the position of the last change of each key.
-    let (mut keys, mut revision, mut puts, mut position) = (BTreeMap::new(), 1, 0_u64, 0_u64);
+    let mut keys = BTreeMap::new();
+    let mut revision = 1;
+    let mut puts = 0_u64;
+    let mut position = 0_u64;
     database.read_bucket(schema::KEYS, |at, change| {
         let at = Revision::decode(at).ok_or(INVALID_CHANGE)?;
         let mut change = KeyValue::decode(change).map_err(|_| INVALID_CHANGE)?;
         let key = std::mem::take(&mut change.key);
-        (revision, position) = (at.main.max(revision), position + 1);
+        revision = at.main.max(revision);
+        position = position + 1;
         // The empty key only marks a revision.
         if at.is_deletion || key.is_empty() {
             keys.remove(&key);
@@ -110,10 +115,11 @@ pub(crate) fn import_database(
     if revision >= REVISION_LIMIT {
         return Err(Error::Corrupt("its revision is above 2^51"));
     }
-    let (revision, old_revisions) = (Index::new(revision), puts - keys.len() as u64);
+    let revision = Index::new(revision);
+    let old_revisions = puts - keys.len() as u64;
     let leases = read_leases(&mut database)?;
-    let (users, roles) =
-        (count(&mut database, schema::USERS)?, count(&mut database, schema::ROLES)?);
+    let users = count(&mut database, schema::USERS)?;
+    let roles = count(&mut database, schema::ROLES)?;
     let entries =
         read_entries(Database::open(file, length)?, keys.into_values().collect(), &leases, values)?;
     let state = State::import(revision, entries, &leases);
@@ -128,7 +134,8 @@ fn read_entries(
     values: &mut dyn ValueSink,
 ) -> Result<Vec<(Key, IndexEntry)>, Error> {
     positions.sort_unstable();
-    let (mut entries, mut position) = (Vec::with_capacity(positions.len()), 0);
+    let mut entries = Vec::with_capacity(positions.len());
+    let mut position = 0;
     database.read_bucket(schema::KEYS, |_, change| {
         position += 1;
         if positions.get(entries.len()) == Some(&position) {

@@ -36,7 +36,8 @@ impl Revision {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (main, rest) = bytes.split_first_chunk()?;
         let (sub, mark) = rest.strip_prefix(b"_")?.split_first_chunk()?;
-        let (main, sub) = (u64::from_be_bytes(*main), u64::from_be_bytes(*sub));
+        let main = u64::from_be_bytes(*main);
+        let sub = u64::from_be_bytes(*sub);
         matches!(mark, b"" | b"t").then_some(Self { main, sub, is_deletion: !mark.is_empty() })
     }
 }

@@ -16,7 +16,8 @@ fn import(file: Cursor<impl AsRef<[u8]>>) -> Result<Import, Error> {
 }
 
 fn export(state: &State) -> Vec<u8> {
-    let (mut bytes, mut announced) = (Vec::new(), 0);
+    let mut bytes = Vec::new();
+    let mut announced = 0;
     let written = Export::new(state.view()).write(|length| {
         announced = length;
         &mut bytes
@@ -29,10 +30,12 @@ fn export(state: &State) -> Vec<u8> {
 #[test]
 fn keys_and_leases_survive_an_export_and_an_import() {
     for keys in [0, 1, 2, 100, 5000] {
-        let (state, small_pages) = (sample(keys), seed(keys));
+        let state = sample(keys);
+        let small_pages = seed(keys);
         let bytes = export(&state);
         assert!(has_signature(&bytes));
-        let (before, after) = (state.view(), import(Cursor::new(bytes)).unwrap().state.view());
+        let before = state.view();
+        let after = import(Cursor::new(bytes)).unwrap().state.view();
         assert!(after.iter().eq(before.iter()));
         let ttl = |(id, lease): (_, bitacora_state::Lease)| (id, lease.ttl_ms, lease.key_count);
         assert!(after.leases(None).map(ttl).eq(before.leases(None).map(ttl)));

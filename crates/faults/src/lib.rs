@@ -420,7 +420,8 @@ mod tests {
     fn disconnect_matches_a_peer_by_id_url_or_name() {
         let (_, faults) = setup();
         faults.inject(Effect::Disconnect(link(Some(peer(2)), Direction::Both)), SECOND);
-        let (two, three) = (peer(2), peer(3));
+        let two = peer(2);
+        let three = peer(3);
         for other in
             [PeerRef::Id(two.node), PeerRef::Url(&two.url), PeerRef::Name(two.name.as_str())]
         {

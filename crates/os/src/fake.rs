@@ -542,7 +542,8 @@ mod tests {
 
     #[test]
     fn data_of_a_failed_sync_is_readable_but_not_durable_until_rewritten() {
-        let (disk, path) = (MemDisk::new(), Path::new("d/a"));
+        let disk = MemDisk::new();
+        let path = Path::new("d/a");
         let file = write(&disk, "d/a", &[1; 600]);
         disk.sync_dir(Path::new("d")).unwrap();
         file.sync_data().unwrap();

@@ -99,8 +99,10 @@ mod tests {
         PanicPolicy::Unwind.call(|| {
             assert!(may_unwind());
             assert!(!PanicPolicy::Abort.call(may_unwind));
-            let (one, other) = (Mutex::new(()), RwLock::new(()));
-            let (first, second) = (lock(&one), AbortOnPanicGuard::new(other.read()));
+            let one = Mutex::new(());
+            let other = RwLock::new(());
+            let first = lock(&one);
+            let second = AbortOnPanicGuard::new(other.read());
             drop(first);
             assert!(!may_unwind());
             drop(second);

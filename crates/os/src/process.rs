@@ -152,7 +152,8 @@ pub fn anonymous_memory_bytes() -> Option<u64> {
     let length = STATM.as_ref()?.read_at(&mut buffer, 0).ok()?;
     // proc_pid_statm(5): the size, the resident pages, and those of them that belong to files.
     let mut pages = str::from_utf8(buffer.get(..length)?).ok()?.split(' ').map(str::parse::<u64>);
-    let (resident, of_files) = (pages.nth(1)?.ok()?, pages.next()?.ok()?);
+    let resident = pages.nth(1)?.ok()?;
+    let of_files = pages.next()?.ok()?;
     resident.saturating_sub(of_files).checked_mul(rustix::param::page_size() as u64)
 }
 

@@ -29,7 +29,8 @@ impl Random {
 
     /// 16 random bytes, for example for a cluster id or a trace id.
     pub fn next_bytes16(&self) -> [u8; 16] {
-        let (high, low) = (u128::from(self.next_u64()), u128::from(self.next_u64()));
+        let high = u128::from(self.next_u64());
+        let low = u128::from(self.next_u64());
         ((high << 64) | low).to_be_bytes()
     }
 }

@@ -225,8 +225,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn kill_stops_all_tasks_of_a_scope() {
-        let (one, other) = (SimulatedProcess::new(1), SimulatedProcess::new(2));
-        let (counted, others) = (count(&one), count(&other));
+        let one = SimulatedProcess::new(1);
+        let other = SimulatedProcess::new(2);
+        let counted = count(&one);
+        let others = count(&other);
         seconds(3).await;
         assert_eq!((counted.load(Ordering::Relaxed), one.live_tasks()), (3, 1));
         one.kill();

@@ -67,8 +67,9 @@ impl Transport for HttpTransport {
         message: Message,
         timeout: Duration,
     ) -> BoxFuture<Result<Bytes, PeerError>> {
-        let (thread, pool, to) =
-            (self.thread.clone(), self.pool(message.rpc.traffic_class()), to.clone());
+        let thread = self.thread.clone();
+        let pool = self.pool(message.rpc.traffic_class());
+        let to = to.clone();
         let call = async move {
             with_timeout(timeout, pool.send(&to, &message.into())).await?.into_body()
         };
@@ -77,7 +78,8 @@ impl Transport for HttpTransport {
     }
 
     fn refuses_connections(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool> {
-        let (resolver, to) = (self.resolver.clone(), to.clone());
+        let resolver = self.resolver.clone();
+        let to = to.clone();
         Box::pin(async move {
             tokio::time::timeout(timeout, refuses_connections(&resolver, &to))
                 .await

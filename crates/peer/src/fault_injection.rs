@@ -90,7 +90,9 @@ impl Transport for FaultyTransport {
         message: Message,
         timeout: Duration,
     ) -> BoxFuture<Result<Bytes, PeerError>> {
-        let (inner, link_faults, to) = (self.inner.clone(), self.link_faults.clone(), to.clone());
+        let inner = self.inner.clone();
+        let link_faults = self.link_faults.clone();
+        let to = to.clone();
         Box::pin(async move {
             link_faults.panic_if_injected();
             let call = async { inner.call(&to, message, timeout).await };
@@ -107,7 +109,9 @@ impl Transport for FaultyTransport {
     }
 
     fn refuses_connections(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool> {
-        let (inner, link_faults, to) = (self.inner.clone(), self.link_faults.clone(), to.clone());
+        let inner = self.inner.clone();
+        let link_faults = self.link_faults.clone();
+        let to = to.clone();
         Box::pin(async move {
             let probe = async { inner.refuses_connections(&to, timeout).await };
             let probe =

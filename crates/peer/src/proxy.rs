@@ -57,7 +57,8 @@ impl Forwarder for HttpForwarder {
         leader: &NodeUrl,
         request: HttpRequest,
     ) -> BoxFuture<Result<HttpResponse, PeerError>> {
-        let (pool, leader) = (self.0.clone(), leader.clone());
+        let pool = self.0.clone();
+        let leader = leader.clone();
         Box::pin(async move { pool.send(&leader, &request).await })
     }
 }

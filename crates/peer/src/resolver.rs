@@ -142,7 +142,8 @@ impl Resolver {
         if host.lookup.is_none() && (is_new || host.started.elapsed() >= age_min) {
             let lookup = (self.0.look_up)(name.to_owned()).shared();
             let _ = lookup.clone().now_or_never();
-            (host.lookup, host.started) = (Some(lookup), Instant::now());
+            host.lookup = Some(lookup);
+            host.started = Instant::now();
         }
         then(host)
     }
@@ -196,7 +197,8 @@ mod tests {
         let resolver = Resolver::new(move |_| {
             let mut dns = lock(&shared);
             dns.queries += 1;
-            let (delay, address) = (tokio::time::sleep(dns.delay), dns.address);
+            let delay = tokio::time::sleep(dns.delay);
+            let address = dns.address;
             let failed = || Arc::new(io::Error::other("try again"));
             Box::pin(delay.map(move |()| address.map(ip).ok_or_else(failed)))
         });
@@ -216,7 +218,8 @@ mod tests {
         assert_eq!(resolver.addresses("node2").await.unwrap(), ip(1));
         assert!(resolver.addresses("node3").await.is_err());
         lock(&dns).delay = Duration::from_secs(10);
-        let (started, queries) = (Instant::now(), lock(&dns).queries);
+        let started = Instant::now();
+        let queries = lock(&dns).queries;
         for _ in 0..10 {
             assert_eq!(resolver.addresses("node2").await.unwrap(), ip(1));
         }

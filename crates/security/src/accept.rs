@@ -64,7 +64,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PendingHandshake<S> {
         local: IpAddr,
         prefers_http2: bool,
     ) -> io::Result<(ServerTlsStream<S>, TlsIdentity)> {
-        let (tls, is_node) = (keyring.current_tls(), self.claims_to_be_peer());
+        let tls = keyring.current_tls();
+        let is_node = self.claims_to_be_peer();
         let now = keyring.now();
         let config = if is_node {
             tls.peer_server_config()

@@ -36,7 +36,8 @@ pub struct CertificateAuthority {
 
 impl CertificateAuthority {
     pub(super) fn new(key: KeyPair) -> Result<Self, Error> {
-        let (id, admin_token) = (KeyId::from_key(&key), admin_token(&key));
+        let id = KeyId::from_key(&key);
+        let admin_token = admin_token(&key);
         let mut params = params("bitacora cluster");
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

@@ -41,7 +41,8 @@ impl ClientCertificate {
         let (mut version, mut verified_at) = self.verified;
         loop {
             tokio::time::sleep(RELOAD_INTERVAL).await;
-            let (tls, now) = (keyring.current_tls(), keyring.now());
+            let tls = keyring.current_tls();
+            let now = keyring.now();
             let Some(client_ca) = tls.client_ca() else {
                 return io::Error::other(Error::from(CertificateError::UnknownIssuer));
             };
@@ -50,7 +51,8 @@ impl ClientCertificate {
             if tls.keys_version() == version && !has_one_ended {
                 continue;
             }
-            (version, verified_at) = (tls.keys_version(), now);
+            version = tls.keys_version();
+            verified_at = now;
             let now = UnixTime::since_unix_epoch(now);
             if let Err(error) = client_ca.verify_client_cert(&self.leaf, &self.intermediates, now) {
                 return io::Error::other(error);

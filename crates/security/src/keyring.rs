@@ -108,7 +108,8 @@ impl Keyring {
             certificate: custom_certificate.map(with_key).transpose()?,
             client_ca: client_ca.map(|path| Loaded::open(&os, path, None)).transpose()?,
         };
-        let (tls, errors) = (contents.to_tls(0, &names)?, Vec::new());
+        let tls = contents.to_tls(0, &names)?;
+        let errors = Vec::new();
         let current = Mutex::new(LoadedKeys { tls, contents, retired_key: None, errors });
         Ok(Self(Arc::new(Inner { names, allows_plaintext, os, current })))
     }
@@ -149,7 +150,8 @@ impl Keyring {
 
     /// Reloads the files. Returns whether there are new keys. Blocks.
     pub fn reload(&self) -> bool {
-        let (mut contents, os) = (lock(&self.0.current).contents.clone(), &self.0.os);
+        let mut contents = lock(&self.0.current).contents.clone();
+        let os = &self.0.os;
         let results = [
             contents.secret.reload(os),
             contents.certificate.as_mut().map_or(Ok(false), |it| it.reload(os)),
@@ -169,7 +171,8 @@ impl Keyring {
             [&old, &tls].map(|it| it.secret().keys().first().map(CertificateAuthority::id));
         let mut current = lock(&self.0.current);
         current.retired_key = before.filter(|_| before != after).or(current.retired_key);
-        (current.tls, current.contents) = (tls, contents);
+        current.tls = tls;
+        current.contents = contents;
         Ok(())
     }
 }
@@ -198,7 +201,8 @@ impl Source {
         let read = |path: &PathBuf| {
             read_file(os, path).map_err(|source| KeyringError::Read { path: path.clone(), source })
         };
-        let (pem, key_pem) = (read(&path)?, key_path.as_ref().map(read).transpose()?);
+        let pem = read(&path)?;
+        let key_pem = key_path.as_ref().map(read).transpose()?;
         Ok(Self { path, pem, key_path, key_pem: key_pem.unwrap_or_default() })
     }
 }

@@ -105,8 +105,10 @@ mod tests {
     #[test]
     fn a_new_secret_is_valid_and_gives_the_same_token_on_each_node() {
         let text = generate().unwrap();
-        let (one, other) = (Secret::parse(text.as_bytes()), Secret::parse(text.as_bytes()));
-        let (one, other) = (one.unwrap(), other.unwrap());
+        let one = Secret::parse(text.as_bytes());
+        let other = Secret::parse(text.as_bytes());
+        let one = one.unwrap();
+        let other = other.unwrap();
         assert_eq!(one.keys()[0].id(), other.keys()[0].id());
         assert_eq!(one.keys()[0].admin_token(), other.keys()[0].admin_token());
         assert_eq!(one.keys()[0].admin_token().id(), 0);

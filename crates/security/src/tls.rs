@@ -96,7 +96,8 @@ impl Tls {
             let only = WebPkiClientVerifier::builder_with_provider(only.into(), crypto_provider());
             verifiers.push((authority.id(), only.build()?));
         }
-        let (authorities, roots) = (roots.subjects(), Arc::new(roots));
+        let authorities = roots.subjects();
+        let roots = Arc::new(roots);
         let chain = secret.keys().first().map(|first| first.issue_for_peers(&key)).transpose()?;
         let chain: Vec<_> = chain.into_iter().collect();
         let build = || {

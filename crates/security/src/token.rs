@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn hash_identifies_a_token_and_checksum_detects_a_changed_character() {
-        let (one, other) = (TokenText::generate(7).unwrap(), TokenText::generate(7).unwrap());
+        let one = TokenText::generate(7).unwrap();
+        let other = TokenText::generate(7).unwrap();
         assert_eq!((one.id(), one.as_str().len()), (7, LENGTH));
         assert_eq!(TokenText::parse(one.as_str()), Ok(one.clone()));
         assert!(one.matches_hash(&one.hash()) && !one.matches_hash(&other.hash()));

@@ -112,7 +112,8 @@ fn can_stay_unsorted(entry_changes: &[KeyChange]) -> bool {
 impl ChangeHistory {
     /// No items.
     pub(super) fn new(Frontier { sequence, index, .. }: Frontier, changes_end: Index) -> Self {
-        let (first, flushed) = (sequence, sequence);
+        let first = sequence;
+        let flushed = sequence;
         Self { first, flushed, complete_from: index, changes_end, ..Self::default() }
     }
 
@@ -246,10 +247,12 @@ impl ChangeHistory {
             });
             self.entry_changes.retain(|change| change.before.is_some() || change.after.is_some());
         }
-        let (mut changes, start) = (std::mem::take(&mut self.entry_changes), self.list.len());
+        let mut changes = std::mem::take(&mut self.entry_changes);
+        let start = self.list.len();
         if changes.is_empty() {
             let (header, keys) = unchanged(&self.entry_header);
-            let (header, no_key) = (Arc::new(header), keys.is_empty().then_some(None));
+            let header = Arc::new(header);
+            let no_key = keys.is_empty().then_some(None);
             for key in keys.into_iter().map(Some).chain(no_key) {
                 self.append(HistoryItem::Unchanged(header.clone(), key), message.take());
             }
@@ -266,7 +269,8 @@ impl ChangeHistory {
         if let Some(message) = message {
             item.set_message(message);
         }
-        let (bytes, changes_end) = (estimated_bytes(&item), self.changes_end);
+        let bytes = estimated_bytes(&item);
+        let changes_end = self.changes_end;
         self.bytes = self.bytes.saturating_add(bytes);
         self.unflushed_bytes += bytes;
         if let Some(change) = item.as_change() {

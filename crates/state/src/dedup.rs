@@ -199,7 +199,8 @@ impl DedupTable {
 
     /// Also used to load a snapshot. The owner must not have this id yet.
     pub(super) fn insert(&mut self, owner: Owner, id: WriteId, record: WriteRecord) {
-        let (index, long_bytes) = (record.position.index, long_bytes(&record));
+        let index = record.position.index;
+        let long_bytes = long_bytes(&record);
         self.len = self.len.saturating_add(1);
         self.long_bytes = self.long_bytes.saturating_add(long_bytes);
         self.content_bytes = self.content_bytes.saturating_add(record_bytes(&id, &record));

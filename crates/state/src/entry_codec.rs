@@ -56,7 +56,8 @@ impl EntryHeader {
             let value = Value::from_stored_bytes(content, content_type_len.into()).ok()?;
             return Some(IndexEntry::inline(value, metadata));
         }
-        let (id, hash) = (content.try_get_u64_le().ok()?, content.try_get_u64_le().ok()?);
+        let id = content.try_get_u64_le().ok()?;
+        let hash = content.try_get_u64_le().ok()?;
         Some(IndexEntry::referring_to(ValueRef { id, hash, value_len, content_type_len }, metadata))
     }
 }

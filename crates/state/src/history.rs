@@ -245,7 +245,8 @@ impl StateView {
     /// Refuses an index that a client has compacted. Only etcd's API does that.
     pub fn check_not_compacted(&self, index: Index) -> Result<(), ReadError> {
         if index < self.compacted_index && index < self.revision() {
-            let (complete_from, oldest_unix_ms) = (self.compacted_index, None);
+            let complete_from = self.compacted_index;
+            let oldest_unix_ms = None;
             return Err(ReadError::Compacted { complete_from, oldest_unix_ms });
         }
         Ok(())

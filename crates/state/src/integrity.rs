@@ -79,7 +79,8 @@ mod tests {
     use crate::command::{Annotation, Command, Expiry, Precondition, Proposal};
 
     fn put(state: &mut State, key: &Key) {
-        let (expiry, precondition) = (Expiry::After { ttl_ms: 5000 }, Precondition::None);
+        let expiry = Expiry::After { ttl_ms: 5000 };
+        let precondition = Precondition::None;
         let command =
             Command::Put { key: key.clone(), value: Value::from(1), precondition, expiry };
         let index = Index::next(state.current().next_index());
@@ -96,7 +97,8 @@ mod tests {
 
     #[test]
     fn a_changed_value_is_found_in_its_slice_and_later_in_the_history() {
-        let (mut state, [a, b]) = (State::new(), ["a", "b"].map(|it| Key::new(it).unwrap()));
+        let mut state = State::new();
+        let [a, b] = ["a", "b"].map(|it| Key::new(it).unwrap());
         put(&mut state, &a);
         put(&mut state, &b);
         assert_eq!(state.current().check_all(), Ok(()));

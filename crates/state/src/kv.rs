@@ -42,7 +42,8 @@ pub(super) fn entry_digest(key: &Key, entry: &IndexEntry) -> u128 {
     };
     let key = key.as_bytes();
     let KeyMetadata { create_index, modify_index, version, lease } = entry.metadata();
-    let (create, modify) = (create_index.get(), modify_index.get());
+    let create = create_index.get();
+    let modify = modify_index.get();
     let lease = lease.map_or(0, LeaseId::get);
     let key_len = key.len() as u64;
     let metadata = [key_len, value_len, create, modify, version, lease, content_type_len];
@@ -331,9 +332,11 @@ impl StateView {
         before: Option<IndexEntry>,
         after: Option<IndexEntry>,
     ) {
-        let (index, header) = (source.index, self.changes.entry_header.clone());
+        let index = source.index;
+        let header = self.changes.entry_header.clone();
         let lease = before.as_ref().and_then(|entry| self.lease(entry.metadata().lease?));
-        let (key, before_ttl_ms) = (key.clone(), lease.map_or(0, |lease| lease.ttl_ms));
+        let key = key.clone();
+        let before_ttl_ms = lease.map_or(0, |lease| lease.ttl_ms);
         self.changes.push(KeyChange { index, header, key, before, before_ttl_ms, after });
     }
 

@@ -206,7 +206,8 @@ impl State {
     /// Reads from these tables from now on, and frees what they have, except for `recent_max_bytes`
     /// of changes. Ignores the tables of a later state. Call it regularly: it frees changes in steps.
     pub fn attach(&mut self, tables: Arc<dyn Tables>, recent_max_bytes: u64) {
-        let (state, end) = (&mut self.current, tables.frontier());
+        let state = &mut self.current;
+        let end = tables.frontier();
         if end > state.frontier() {
             return;
         }

@@ -57,10 +57,13 @@ impl StateView {
             let is_needed = condition.is_none_or(|condition| condition.needs_value(entry));
             is_needed.then(|| self.values.load(key, entry)).transpose().map(drop)
         };
-        let (mut keys_read, mut bytes_read, mut is_truncated) = (0, 0, false);
+        let mut keys_read = 0;
+        let mut bytes_read = 0;
+        let mut is_truncated = false;
         for (keys, limit, condition) in &reads {
             for found in self.range(keys).take(*limit) {
-                (keys_read, bytes_read) = (keys_read + 1, bytes_read + found.1.stored_len());
+                keys_read = keys_read + 1;
+                bytes_read = bytes_read + found.1.stored_len();
                 if keys_read > KEYS_MAX || bytes_read > BYTES_MAX {
                     self.values.disk()?;
                 }

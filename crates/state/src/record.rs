@@ -248,7 +248,8 @@ impl Default for RecordHeader {
 
 impl RecordHeader {
     pub(crate) const fn of_cluster(position: Position, wall_unix_ms: u64, action: Action) -> Self {
-        let (author, outcome) = (Author::Cluster, RecordOutcome::Applied);
+        let author = Author::Cluster;
+        let outcome = RecordOutcome::Applied;
         Self { position, wall_unix_ms, author, action, outcome, write_id: None, message: None }
     }
 

@@ -234,7 +234,8 @@ impl<I> ChunkEncoder<'_, I> {
                 let numbers = [owner.0, term.get(), index.get(), write.wall_unix_ms];
                 self.put(numbers.map(u64::to_le_bytes).as_flattened());
                 self.put(&write.command_hash.to_le_bytes());
-                let (id, outcome) = (id.as_str().as_bytes(), &write.outcome);
+                let id = id.as_str().as_bytes();
+                let outcome = &write.outcome;
                 self.put(&u8::try_from(id.len()).unwrap_or(u8::MAX).to_le_bytes());
                 self.put(id);
                 self.put(&u32::try_from(outcome.len()).unwrap_or(u32::MAX).to_le_bytes());

@@ -115,7 +115,8 @@ impl<'a> StoredHistory<'a> {
         indexes: Range<Index>,
         scan: &RecordScan,
     ) -> Result<Records<'a, HistoryItem>, ReadError> {
-        let (start, end) = (self.sequence(span, indexes.start)?, self.sequence(span, indexes.end)?);
+        let start = self.sequence(span, indexes.start)?;
+        let end = self.sequence(span, indexes.end)?;
         let both = [KeyIndex::Changed, KeyIndex::Unchanged];
         if let Some(keys) = scan.keys.as_ref().filter(|_| start < end)
             && let Some(found) = self.lookup(&both, &(start..end), keys)?
@@ -174,7 +175,8 @@ impl<'a> StoredHistory<'a> {
         key: &Key,
         end: Index,
     ) -> Result<Vec<Sequence>, ReadError> {
-        let (start, keys) = (span.sequences.start, key.into());
+        let start = span.sequences.start;
+        let keys = key.into();
         let found = self.indexed_keys(KeyIndex::Changed, start, &keys).next().transpose()?;
         let Some((_, sequences)) = found else { return Ok(Vec::new()) };
         let end = self.sequence(span, end)?;
@@ -188,7 +190,8 @@ impl<'a> StoredHistory<'a> {
         keys: &KeyRange,
         from: Index,
     ) -> Result<Records<'a, (Key, Sequence)>, ReadError> {
-        let (start, mut rest) = (self.seek(from)?, Some(keys.clone()));
+        let start = self.seek(from)?;
+        let mut rest = Some(keys.clone());
         let pages = std::iter::from_fn(move || {
             let keys = rest.take()?;
             Some(self.first_changes_page(&keys, start).map(|mut page| {

@@ -102,7 +102,8 @@ fn a_write_with_a_key_given_twice_keeps_the_last_value_and_counts_one_change() {
         run(&[write(&[("a", "1"), ("b", "2"), ("a", "3")]), write(&[("a", "4")])]);
     assert_eq!(outcomes, [Outcome::Applied, Outcome::Applied]);
     let entry = state.current().get(&key("a")).unwrap();
-    let (create_index, modify_index) = (Index::new(0), Index::new(1));
+    let create_index = Index::new(0);
+    let modify_index = Index::new(1);
     let numbers = KeyMetadata { create_index, modify_index, version: 2, lease: None };
     assert_eq!(*entry, IndexEntry::inline(value("4"), numbers));
 }
@@ -146,7 +147,8 @@ fn a_batch_of_an_old_log_has_its_old_outcome() {
         operand: Operand::Number(Field::Version, 0),
     };
     let batch = |names: [_; 2]| {
-        let (conditions, then) = (names.map(absent).into(), names.map(set).into());
+        let conditions = names.map(absent).into();
+        let then = names.map(set).into();
         Some(proposal(Command::Txn(Txn {
             kind: TxnKind::Batch,
             conditions,
@@ -384,7 +386,8 @@ fn a_compaction_hides_only_the_history_before_it() {
 
 #[test]
 fn a_condition_is_charged_for_the_large_values_that_it_reads() {
-    let (names, long): (Vec<_>, _) = ((0..200).map(|it| it.to_string()).collect(), "x".repeat(300));
+    let names: Vec<_> = (0..200).map(|it| it.to_string()).collect();
+    let long: _ = "x".repeat(300);
     let compare = |relation| {
         let conditions = vec![Condition {
             keys: KeyRange::all(),
@@ -691,7 +694,8 @@ fn an_id_belongs_to_one_write_and_the_oldest_are_evicted_wr1() {
         proposal(Command::Idempotent { id: id.parse().unwrap(), command })
     };
     let cancel = |id: &str| proposal(Command::Cancel { id: id.parse().unwrap() });
-    let (mut state, mut index) = (State::new(), 0);
+    let mut state = State::new();
+    let mut index = 0;
     let mut apply = |entry: &Proposal| {
         index += 1;
         state.apply(at(index), Some(entry.clone())).unwrap()
@@ -763,7 +767,8 @@ fn a_rejection_stays_a_rejection_when_its_reason_is_evicted_wr2() {
 
 #[test]
 fn an_owner_evicts_only_its_own_write_ids_for_an_hour_wr3() {
-    let (mut state, mut index) = (State::new(), 0);
+    let mut state = State::new();
+    let mut index = 0;
     let mut delete = |name: &str, wall_unix_ms, id: &str| {
         index += 1;
         let command = Command::Delete { key: key("k"), precondition: Precondition::None };
@@ -822,7 +827,8 @@ fn owned(token: u64, name: &str, entry: Option<Proposal>) -> Option<Proposal> {
 const EXPIRY: TokenExpiry = TokenExpiry { ttl_ms: 1, unix_ms: 1 };
 
 fn new_token(id: u64, name: &str, rights: Rights) -> NewToken {
-    let (id, name) = (TokenId::new(id), name.parse().unwrap());
+    let id = TokenId::new(id);
+    let name = name.parse().unwrap();
     NewToken { id, name, hash: [7; 32], rights, expiry: EXPIRY }
 }
 
@@ -1007,8 +1013,10 @@ fn a_command_changes_nothing_if_its_token_lacks_a_right_or_is_revoked_tn3() {
     let lease = LeaseId::new(7).unwrap();
     let then = |op| Some(proposal(Command::Txn(Txn { then: vec![op], ..Txn::default() })));
     let with_lease = |name: &str| {
-        let (key, expiry) = (key(name), Expiry::WithLease(lease));
-        let (value, precondition) = (value("1"), Precondition::None);
+        let key = key(name);
+        let expiry = Expiry::WithLease(lease);
+        let value = value("1");
+        let precondition = Precondition::None;
         Some(proposal(Command::Put { key, value, precondition, expiry }))
     };
     let revoke = || then(TxnOp::Revoke { lease, granted: None });

@@ -46,7 +46,9 @@ pub(super) fn execute(
     source: ChangeSource,
     txn: &Txn,
 ) -> Result<TxnResult, TxnAbort> {
-    let (keys_left, deleted_left, bytes_left) = (KEYS_MAX, DELETED_MAX, READ_MAX_BYTES);
+    let keys_left = KEYS_MAX;
+    let deleted_left = DELETED_MAX;
+    let bytes_left = READ_MAX_BYTES;
     let compared_left = COMPARED_MAX as u64;
     Executor { state, before, source, keys_left, deleted_left, compared_left, bytes_left }
         .txn(txn, None)

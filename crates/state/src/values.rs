@@ -38,7 +38,8 @@ impl LargeValue {
 
 /// `None` for a value that stays in the index.
 pub(crate) fn reference(id: u64, value: &Value) -> Option<ValueRef> {
-    let (length, stored) = (value.as_bytes().len(), value.stored_bytes());
+    let length = value.as_bytes().len();
+    let stored = value.stored_bytes();
     // The limits of values and content types are below the maximum of these fields.
     (length > INLINE_VALUE_MAX_BYTES).then(|| ValueRef {
         id,
@@ -94,7 +95,8 @@ impl Values {
             Content::Inline(entry) => return Ok(entry.clone()),
             Content::Reference(value) => value,
         };
-        let (metadata, damaged) = (entry.metadata(), || ReadError::Damaged(Some(key.clone())));
+        let metadata = entry.metadata();
+        let damaged = || ReadError::Damaged(Some(key.clone()));
         let verified = |entry| {
             let found = LargeValue { hash: value.hash, entry };
             (found.is_intact() && found.entry.metadata() == metadata).then_some(found.entry)

@@ -27,7 +27,8 @@ pub(crate) fn put_record(block: &mut Vec<u8>, key: &[u8], value: &[&[u8]]) -> io
 }
 
 fn take_record<'a>(input: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
-    let (key_len, value_len) = (input.try_get_u16_le().ok()?, input.try_get_u32_le().ok()?);
+    let key_len = input.try_get_u16_le().ok()?;
+    let value_len = input.try_get_u32_le().ok()?;
     Some((input.split_off(..usize::from(key_len))?, input.split_off(..value_len as usize)?))
 }
 
@@ -44,7 +45,8 @@ impl Block {
             return Err(invalid("a block is too long"));
         }
         let bytes = lz4_flex::block::decompress(compressed, length).map_err(invalid)?;
-        let (mut rest, mut offsets) = (bytes.as_slice(), Vec::new());
+        let mut rest = bytes.as_slice();
+        let mut offsets = Vec::new();
         while !rest.is_empty() {
             offsets.push(bytes.len() - rest.len());
             take_record(&mut rest).ok_or_else(|| invalid("a record is truncated"))?;

@@ -231,7 +231,8 @@ impl Directory {
         let named: BTreeSet<_> = lock(&self.files).iter().map(|file| file.path.clone()).collect();
         let names = self.names()?;
         for name in &names {
-            let (path, number) = (self.path.join(name), parse_number(name));
+            let path = self.path.join(name);
+            let number = parse_number(name);
             if name == NEXT_MANIFEST || (number.is_some() && !named.contains(&path)) {
                 disk::remove_if_exists(&*self.disk, &path)?;
             }
@@ -292,7 +293,9 @@ impl Directory {
 
     /// Compares a whole file with its checksum.
     pub(crate) fn verify(&self, file: &File, expected: &FileMeta) -> io::Result<()> {
-        let (handle, mut buffer, mut crc) = (self.open(file)?, vec![0; BUFFER_BYTES], 0);
+        let handle = self.open(file)?;
+        let mut buffer = vec![0; BUFFER_BYTES];
+        let mut crc = 0;
         if handle.len()? != expected.bytes {
             return Err(invalid("it has a wrong length"));
         }

@@ -22,7 +22,8 @@ use crate::{Goals, RecordsRequest, Storage};
 /// One table of each kind.
 fn sample() -> (Os, Storage) {
     let os = Os { disk: Arc::new(MemDisk::new()), ..Os::system() };
-    let (storage, mut state) = (Storage::open(&os, Path::new("data"), 4096).unwrap(), State::new());
+    let storage = Storage::open(&os, Path::new("data"), 4096).unwrap();
+    let mut state = State::new();
     storage.recover().unwrap();
     for (index, (key, length)) in (0..).zip([("a", 260), ("b", 3), ("a", 257), ("b", 0)]) {
         let command =
@@ -45,7 +46,8 @@ fn sample() -> (Os, Storage) {
 /// Valid inputs for each first byte.
 pub fn seeds() -> Vec<Vec<u8>> {
     let (_, storage) = sample();
-    let (snapshot, mut seeds) = (storage.snapshot().unwrap(), Vec::new());
+    let snapshot = storage.snapshot().unwrap();
+    let mut seeds = Vec::new();
     for (kind, table) in (0..).zip(snapshot.tables.iter()) {
         let mut records = vec![kind];
         for (key, value) in table.scan(Bytes::new()).flatten() {
@@ -69,7 +71,8 @@ pub fn fuzz_tables(input: &[u8]) {
     storage.dir.write_manifest(&manifest.to_bytes()).unwrap();
     let Ok(storage) = Storage::open(&os, Path::new("data"), 4096) else { return };
     let Ok(state) = storage.load() else { return };
-    let (view, key) = (state.view().blocking(), Key::new("a").unwrap());
+    let view = state.view().blocking();
+    let key = Key::new("a").unwrap();
     if let Some(Ok(found)) = view.get(&key).map(|entry| view.values().load(&key, entry)) {
         assert_eq!(found.value().as_bytes(), [7; 257]);
     }

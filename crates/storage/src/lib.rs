@@ -228,7 +228,8 @@ impl Storage {
     pub fn checkpoint(&self, view: &StateView, extra: Bytes) -> io::Result<Arc<Snapshot>> {
         self.flush(view)?;
         self.with_sweep(|| {
-            let (checkpoint, live) = (Checkpoint::write(&self.dir, view, extra)?, live_ids(view));
+            let checkpoint = Checkpoint::write(&self.dir, view, extra)?;
+            let live = live_ids(view);
             let mut writer = lock(&self.writer);
             let is_later =
                 |it: &Arc<Snapshot>| it.checkpoint.meta.next_index > checkpoint.meta.next_index;
@@ -261,7 +262,8 @@ impl Storage {
         checkpoint: Arc<Checkpoint>,
         edit: impl Fn(&mut TableSet),
     ) -> io::Result<Arc<Snapshot>> {
-        let (mut tables, end) = (self.version().tables.clone(), checkpoint.meta.frontier());
+        let mut tables = self.version().tables.clone();
+        let end = checkpoint.meta.frontier();
         edit(&mut tables);
         let snapshot = Arc::new(Snapshot::new(&self.dir, checkpoint, tables.up_to(end)));
         // A manifest that the next start would refuse must not replace a good one.
@@ -276,7 +278,8 @@ impl Storage {
                 file.retired.get_or_init(|| (self.clock.monotonic(), bytes));
             }
         }
-        (writer.has_changed, writer.is_idle) = (true, false);
+        writer.has_changed = true;
+        writer.is_idle = false;
         Ok(snapshot)
     }
 

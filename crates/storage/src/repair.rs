@@ -151,7 +151,8 @@ impl Storage {
     /// Verifies the first file whose number is at least `from`. Returns its number and its length in
     /// bytes; `None` after the last one. Blocks.
     pub fn scrub(&self, from: u64) -> Option<(u64, u64)> {
-        let (version, durable) = (self.version(), self.snapshot());
+        let version = self.version();
+        let durable = self.snapshot();
         let table = version
             .tables
             .iter()
@@ -230,7 +231,8 @@ impl Storage {
 
     /// The records that may be needed, and those that are required.
     fn needed_numbers(&self, table: &Table) -> (RoaringTreemap, RoaringTreemap) {
-        let (writer, span) = (lock(&self.writer), table.meta.span());
+        let writer = lock(&self.writer);
+        let span = table.meta.span();
         let all: RoaringTreemap = span.clone().collect();
         let is_covered = |end| table.file.kind == FileKind::Values && span.end <= end;
         let Some(durable) = self.snapshot().filter(|it| is_covered(it.tables.end.value_id)) else {
@@ -244,7 +246,8 @@ impl Storage {
     /// Replaces the table if that makes more records readable. Returns whether it is complete now.
     /// Blocks.
     pub fn finish_repair(&self, repair: &Repair) -> io::Result<bool> {
-        let (old, is_complete) = (&repair.table, repair.missing.is_empty());
+        let old = &repair.table;
+        let is_complete = repair.missing.is_empty();
         let writer = &mut lock(&self.writer);
         let is_better =
             is_complete || (repair.has_gained && repair.missing.is_disjoint(&repair.required));
@@ -264,15 +267,16 @@ impl Storage {
         if !is_replaced {
             return Ok(false);
         }
-        let (file, missing_records) = (old.file.path.display(), repair.missing.len());
+        let file = old.file.path.display();
+        let missing_records = repair.missing.len();
         tracing::info!(event = "table_repaired", %file, missing_records, "replaced a damaged file");
         Ok(is_complete)
     }
 
     /// `None` if a record that was readable no longer is.
     fn write_repaired(&self, repair: &Repair) -> io::Result<Option<Arc<Table>>> {
-        let (meta, count) =
-            (&repair.table.meta, repair.readable.len() + repair.fetched.len() as u64);
+        let meta = &repair.table.meta;
+        let count = repair.readable.len() + repair.fetched.len() as u64;
         if repair.is_history() {
             return self.write_repaired_history(repair);
         }
@@ -299,7 +303,8 @@ impl Storage {
 
     /// Serves another node's repair from a blocking view. Blocks.
     pub fn read_records(&self, view: &StateView, request: &RecordsRequest) -> RecordsResponse {
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         for number in request.numbers.iter().take(REQUEST_NUMBERS_MAX) {
             let record = if request.is_history {
                 change_record(view, *number)

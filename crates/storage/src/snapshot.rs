@@ -142,7 +142,8 @@ impl Snapshot {
     pub fn decode(&self, progress: Progress<'_>) -> io::Result<State> {
         let state =
             self.read_checkpoint(progress, |it| snapshot::decode(it, process::run_in_parallel))?;
-        let (view, meta) = (state.current(), &self.checkpoint.meta);
+        let view = state.current();
+        let meta = &self.checkpoint.meta;
         if (view.frontier(), view.next_index().get()) != (meta.frontier(), meta.next_index) {
             return Err(invalid("the checkpoint does not match the manifest"));
         }

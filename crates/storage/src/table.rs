@@ -50,7 +50,8 @@ struct BlockHandle {
 
 impl BlockHandle {
     fn decode(mut bytes: Bytes) -> io::Result<Self> {
-        let (offset, length) = (bytes.try_get_u64_le()?, bytes.try_get_u32_le()?.into());
+        let offset = bytes.try_get_u64_le()?;
+        let length = bytes.try_get_u32_le()?.into();
         Ok(Self {
             offset,
             length,
@@ -154,12 +155,15 @@ impl Table {
 
     /// The bytes of the other values on disk, if the values of a block had equal lengths.
     pub(crate) fn garbage_bytes(&self, needed: &RoaringTreemap) -> io::Result<u64> {
-        let (index, mut start, mut garbage) = (self.index()?, self.meta.start, 0);
+        let index = self.index()?;
+        let mut start = self.meta.start;
+        let mut garbage = 0;
         for (last, handle) in (0..).map_while(|position| index.get(position)) {
             let BlockHandle { length, records, .. } = BlockHandle::decode(handle)?;
             let end = key_number(&last).unwrap_or_default().saturating_add(1).max(start);
             let unneeded = records.saturating_sub(needed.range_cardinality(start..end));
-            (start, garbage) = (end, garbage + (length * unneeded).div_ceil(records.max(1)));
+            start = end;
+            garbage = garbage + (length * unneeded).div_ceil(records.max(1));
         }
         Ok(garbage.min(self.meta.file.bytes))
     }
@@ -213,8 +217,8 @@ impl TableWriter {
         if self.block.is_empty() {
             return Ok(());
         }
-        let (stored, mut handle) =
-            (lz4_flex::block::compress_prepend_size(&self.block), Vec::new());
+        let stored = lz4_flex::block::compress_prepend_size(&self.block);
+        let mut handle = Vec::new();
         handle.put_u64_le(self.out.meta.bytes);
         handle.put_u32_le(stored.len().try_into().map_err(io::Error::other)?);
         handle.put_u32_le(crc32c::crc32c(&stored));
@@ -227,7 +231,8 @@ impl TableWriter {
     pub(crate) fn finish(mut self, span: Range<u64>) -> io::Result<Arc<Table>> {
         self.finish_block()?;
         let index = lz4_flex::block::compress_prepend_size(&self.index);
-        let (index_offset, index_crc) = (self.out.meta.bytes, crc32c::crc32c(&index));
+        let index_offset = self.out.meta.bytes;
+        let index_crc = crc32c::crc32c(&index);
         self.out.append(&index)?;
         let (name, file) = self.out.finish()?;
         let meta = TableMeta {

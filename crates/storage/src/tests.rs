@@ -41,7 +41,8 @@ fn any_command(random: &mut StdRng) -> Command {
     let length = *[0, 9, 256, 257, 600, 3001].choose(random).unwrap();
     // Some keys change rarely, so that old tables keep some of their values.
     let key = key(random.random_range(0..6) * random.random_range(1..6));
-    let (value, keys) = (value(random, length), KeyRange::prefix(key.as_bytes()[..2].to_vec()));
+    let value = value(random, length);
+    let keys = KeyRange::prefix(key.as_bytes()[..2].to_vec());
     let put = TxnOp::Put { key: key.clone(), value: value.clone(), expiry: Expiry::Never };
     let ops = match random.random_range(0..20) {
         0 => vec![TxnOp::Delete { keys }],
@@ -226,7 +227,8 @@ impl Node {
 
     /// Returns the bytes that were sent.
     fn install_from(&mut self, sender: &Self) -> io::Result<u64> {
-        let (sent, mut bytes) = (sender.storage.snapshot().unwrap(), 0);
+        let sent = sender.storage.snapshot().unwrap();
+        let mut bytes = 0;
         let mut incoming = IncomingSnapshot::new(self.storage.clone(), sent.stream_bytes(), true);
         loop {
             let chunk = sent.read_stream(incoming.position(), 1500)?;
@@ -269,7 +271,8 @@ impl Node {
     /// Each read fails, or agrees with the model.
     fn check(&self, model: &Model) -> Result<(), ReadError> {
         let Some((.., expected)) = model.0[..self.next()].last() else { return Ok(()) };
-        let (view, one) = (self.state.view().blocking(), key(self.next() as u64 % 6));
+        let view = self.state.view().blocking();
+        let one = key(self.next() as u64 % 6);
         assert_eq!((view.hash(), view.revision()), (expected.hash(), expected.revision()));
         for (key, entry) in view.iter() {
             assert_eq!(view.values().load(key, entry)?, expected.values().load(key, entry)?);
@@ -280,7 +283,8 @@ impl Node {
         }
         let kept: Range<usize> = usize::try_from(start.get()).unwrap()..self.next();
         for index in kept.clone().step_by(1 + kept.len() / 3) {
-            let (then, index) = (&model.0[index].2, at(index).index);
+            let then = &model.0[index].2;
+            let index = at(index).index;
             let found: Vec<_> = view.range_at(index, &KeyRange::all())?.try_collect()?;
             assert_eq!(found, then.iter().map(borrowed).collect_vec());
             for (key, entry) in then.iter() {
@@ -336,7 +340,8 @@ fn reads_agree_with_the_model_for_many_seeds() {
 fn compare_with_model(seeds: u64) -> usize {
     let mut installs = 0;
     for seed in 0..seeds {
-        let (model, mut random) = (Model::random(seed, 900), StdRng::seed_from_u64(seed));
+        let model = Model::random(seed, 900);
+        let mut random = StdRng::seed_from_u64(seed);
         let mut nodes = [1, 2, 3].map(|end| Node::at(&model, end));
         let mut cutoff = 0;
         for _ in 0..90 {
@@ -390,7 +395,8 @@ fn a_crash_or_an_error_at_any_disk_call_keeps_the_last_checkpoint() {
     for (call, inject) in (0..complete.mutating_call_count())
         .cartesian_product([MemDisk::crash_at_call, MemDisk::fail_at_call])
     {
-        let (disk, mut durable) = (MemDisk::new(), 0);
+        let disk = MemDisk::new();
+        let mut durable = 0;
         inject(&disk, call);
         assert!(run(&disk, &mut durable).is_err(), "call {call}");
         for tear in TearPolicy::ALL {
@@ -407,7 +413,8 @@ fn a_crash_or_an_error_at_any_disk_call_keeps_the_last_checkpoint() {
 #[test]
 fn damage_anywhere_is_never_read_and_a_peer_repairs_it() {
     let model = Model::random(2, 30);
-    let (intact, peer) = (Node::at(&model, 25), Node::at(&model, 30));
+    let intact = Node::at(&model, 25);
+    let peer = Node::at(&model, 30);
     for (path, length) in intact.files("") {
         for offset in (0..length).rev().step_by(1 + usize::try_from(length).unwrap() / 40) {
             let disk = intact.restarted().disk;
@@ -478,7 +485,8 @@ fn values_stay_while_it_is_unknown_which_ones_the_history_needs() {
 fn a_repair_keeps_a_table_that_is_unreadable_for_a_while() {
     let model = Model::new([put(0, 5000), put(1, 5000)]);
     let mut node = Node::at(&model, 2);
-    let (view, (path, length)) = (node.state.view().blocking(), node.files("values").remove(0));
+    let view = node.state.view().blocking();
+    let (path, length) = node.files("values").remove(0);
     // The cache and the peer have only the first value.
     view.values().load(&key(0), view.get(&key(0)).unwrap()).unwrap();
     for peers in [&[][..], &[&Node::at(&model, 1)]] {
@@ -528,7 +536,8 @@ fn pruned_records_without_changes_do_not_shorten_the_history_of_keys() {
     node.cut(101).unwrap();
     for end in [102, 141] {
         node.apply(&model, end).unwrap();
-        let (view, after_first) = (node.state.view().blocking(), Index::new(1));
+        let view = node.state.view().blocking();
+        let after_first = Index::new(1);
         assert_eq!((view.records_start().get(), view.history_start()), (101, after_first));
         assert_eq!(all_changes(&view, after_first, &KeyRange::all()).unwrap().len(), end - 101);
         assert_eq!(view.range_at(Index::new(0), &KeyRange::all()).unwrap().flatten().count(), 1);
@@ -600,7 +609,8 @@ fn long_keys_do_not_make_the_index_of_a_table_large() {
 #[test]
 fn a_follower_gets_only_the_tables_that_it_lacks() {
     let model = Model::new((0..100).map(|number| put(number, 3000)));
-    let (leader, mut follower) = (Node::at(&model, 100), Node::at(&model, 90));
+    let leader = Node::at(&model, 100);
+    let mut follower = Node::at(&model, 90);
     assert!(follower.install_from(&leader).unwrap() < leader.disk.used_bytes() / 5);
     assert_eq!(
         (follower.check(&model), follower.state.current().history_start()),
@@ -625,7 +635,8 @@ fn a_full_disk_keeps_the_history_and_frees_each_deleted_value_after_a_cutoff() {
         |number: u64| Command::Delete { key: key(number * 10), precondition: Precondition::None };
     let model = Model::new((0..300).map(|number| put(number, 1000)).chain((0..30).map(delete)));
     let mut node = Node::at(&model, 330);
-    let (reader, before) = (node.state.view().blocking(), node.storage.usage().value_table_bytes);
+    let reader = node.state.view().blocking();
+    let before = node.storage.usage().value_table_bytes;
     node.disk.set_capacity(node.disk.used_bytes() + 2 * TABLE_BYTES);
     node.maintain(FULL).unwrap();
     assert_eq!((node.records_start(), node.check(&model)), (0, Ok(())));

@@ -40,7 +40,8 @@ impl Snapshot {
     /// At most `max_bytes` of the stream; empty only at its end. Unreadable parts of a table are
     /// zeros, so that one bad sector does not keep a node from joining. Blocks.
     pub fn read_stream(&self, offset: u64, max_bytes: u64) -> io::Result<Bytes> {
-        let (mut start, end) = (0, offset.saturating_add(max_bytes));
+        let mut start = 0;
+        let end = offset.saturating_add(max_bytes);
         let mut overlap = |bytes: u64| {
             let [from, to] = [offset, end].map(|at| at.saturating_sub(start).min(bytes));
             start += bytes;
@@ -229,7 +230,8 @@ impl IncomingSnapshot {
         let lacking = usize::try_from(meta.file.bytes - out.meta.bytes).unwrap_or(usize::MAX);
         out.append(bytes.get(..lacking).unwrap_or(bytes))?;
         if bytes.len() < lacking {
-            (self.position, self.open) = (self.position + bytes.len() as u64, Some(out));
+            self.position = self.position + bytes.len() as u64;
+            self.open = Some(out);
             return Ok(None);
         }
         let (name, written) = out.finish()?;
@@ -267,7 +269,8 @@ impl Storage {
     /// restart. Blocks.
     pub fn install(&self, snapshot: &Snapshot, state: Option<&mut State>) -> io::Result<()> {
         let live = state.as_ref().map(|state| live_ids(state.current()));
-        let (_flushing, mut writer) = (lock(&self.flushing), lock(&self.writer));
+        let _flushing = lock(&self.flushing);
+        let mut writer = lock(&self.writer);
         let own = match &snapshot.skipped {
             Skipped::None => TableSet::default(),
             Skipped::Own => self.version().tables.clone(),
@@ -288,7 +291,8 @@ impl Storage {
     fn join(&self, mut own: TableSet, received: &TableSet) -> TableSet {
         let end = own.end;
         let clip = |table: &Arc<Table>, start: u64, history| {
-            let (start, is_damaged) = (table.meta.start.max(start), table.is_damaged());
+            let start = table.meta.start.max(start);
+            let is_damaged = table.is_damaged();
             let meta = TableMeta { start, is_damaged, history, ..table.meta };
             Table::new(&self.dir, table.file.clone(), &meta)
         };

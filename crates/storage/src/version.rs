@@ -136,7 +136,8 @@ impl Tables for Version {
     }
 
     fn read_value(&self, value: ValueRef, metadata: KeyMetadata) -> Result<KeyEntry, ReadError> {
-        let (ValueRef { id, hash, .. }, table) = (value, find(&self.tables.values, value.id)?);
+        let ValueRef { id, hash, .. } = value;
+        let table = find(&self.tables.values, value.id)?;
         self.dir.value_reads.fetch_add(1, Ordering::Relaxed);
         let found = decode_value(&table.get(id)?)
             .filter(|it| it.as_bytes().len() == value.value_len as usize);

@@ -140,7 +140,8 @@ impl Tasks {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: fmt::Display + Send + 'static,
     {
-        let (guard, tasks) = (self.register(name), self.clone());
+        let guard = self.register(name);
+        let tasks = self.clone();
         let id = guard.id;
         let run = async move {
             // Dropped last, also if the task is aborted. Then the task no longer counts as running.
@@ -201,7 +202,8 @@ impl Tasks {
 
     /// Waits for the first failure of a task that the node needs.
     pub fn wait_for_failure(&self) -> impl Future<Output = TaskFailure> + Send + 'static {
-        let (tasks, mut failed) = (self.clone(), self.shared.failed.subscribe());
+        let tasks = self.clone();
+        let mut failed = self.shared.failed.subscribe();
         async move {
             let failure = failed.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
             // Until here `tasks` keeps the sender alive, so there is a failure.
@@ -338,7 +340,8 @@ mod tests {
     async fn a_cooperative_task_is_not_aborted() {
         let tasks = Tasks::new();
         let ended = Arc::new(AtomicBool::new(false));
-        let (stop, flag) = (tasks.stop_token(), Arc::clone(&ended));
+        let stop = tasks.stop_token();
+        let flag = Arc::clone(&ended);
         tasks.spawn("listener", OnError::StopNode, async move {
             stop.wait_until_requested().await;
             tokio::time::sleep(MINUTE / 2).await;
@@ -409,7 +412,8 @@ mod tests {
             tracing::dispatcher::with_default(registry, || tracing::Span::current().id())
         };
         let (span, found) = tracing::dispatcher::with_default(&registry, || {
-            let (span, registry) = (tracing::info_span!("request"), registry.clone());
+            let span = tracing::info_span!("request");
+            let registry = registry.clone();
             let probe = move || current(&registry);
             (span.id(), span.in_scope(|| Tasks::new().spawn_blocking("look", probe)))
         });

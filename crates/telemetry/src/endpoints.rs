@@ -66,7 +66,8 @@ impl EndpointMetrics {
 
     fn count(&self, code: u16, is_internal: bool, amount: u64) {
         let counter = || {
-            let (code, EndpointInfo { method, route, .. }) = (code.to_string(), self.endpoint);
+            let code = code.to_string();
+            let EndpointInfo { method, route, .. } = self.endpoint;
             let labels = [("method", method), ("route", route), ("code", &code)];
             let metric = if is_internal { &HTTP_INTERNAL_REQUESTS } else { &HTTP_REQUESTS };
             Counter::new(&self.recorder, metric, &labels)

@@ -123,7 +123,8 @@ b_count 4
     fn both_formats_escape_labels_and_show_values_and_exemplars_in_their_buckets() {
         let kind = MetricKind::Histogram(Buckets::Long);
         let times = MetricSpec { name: "b", kind, labels: &[], help: "Times." };
-        let (kind, help) = (MetricKind::Counter, "All \"of\" them.");
+        let kind = MetricKind::Counter;
+        let help = "All \"of\" them.";
         let all = MetricSpec { name: "a_total", kind, labels: &["of"], help };
         let recorder = Recorder::new(&[times, all]);
         let histogram = Histogram::new(&recorder, &times, &[]);

@@ -94,7 +94,8 @@ impl Metrics {
     }
 
     fn add_shed(&self, resource: Resource, tenant: &str, amount: u64) {
-        let (mut series, resource) = (lock(&self.shed), resource.as_str());
+        let mut series = lock(&self.shed);
+        let resource = resource.as_str();
         let has_series =
             series.len() < SHED_SERIES_MAX || series.contains_key(&(resource, tenant.to_owned()));
         let tenant = if has_series { tenant } else { "other" };

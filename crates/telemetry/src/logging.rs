@@ -110,7 +110,8 @@ fn fmt_layer(
     // Spans go to the trace collector only. Without the hint, `tracing` forgets the configured
     // level, and evaluates each `debug!` and `trace!` of all libraries whenever it is reached.
     let filter = filter.and(filter_fn(|it| !it.is_span()).with_max_level_hint(Level::TRACE));
-    let (queue, events) = (Arc::clone(&guard.0), metrics.output.log_events.clone());
+    let queue = Arc::clone(&guard.0);
+    let events = metrics.output.log_events.clone();
     let is_json = match config.log_format {
         LogFormat::Auto => !io::stderr().is_terminal(),
         LogFormat::Json => true,
@@ -242,7 +243,8 @@ impl<'a> MakeWriter<'a> for LineWriter {
 impl Write for &LineWriter {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let mut line = Vec::with_capacity(event.len() + LINE_OVERHEAD_BYTES);
-        let (node, trace) = (&self.node, current_trace());
+        let node = &self.node;
+        let trace = current_trace();
         if self.is_json {
             line.push(b'{');
             // Node names and trace ids need no escaping.
@@ -341,7 +343,8 @@ mod tests {
     #[test]
     fn max_level_hint_is_the_configured_level() {
         for (log_level, expected) in [("info", Level::INFO), ("warn,h2=debug", Level::DEBUG)] {
-            let (metrics, log_level) = (Metrics::new(), log_level.to_owned());
+            let metrics = Metrics::new();
+            let log_level = log_level.to_owned();
             let guard = FlushGuard::start(io::sink(), &metrics).unwrap();
             let config = TelemetryConfig {
                 log_level,
@@ -401,14 +404,12 @@ mod tests {
 
     #[test]
     fn events_are_counted_by_level_if_they_pass_the_filter() {
-        let (metrics, config) = (
-            Metrics::new(),
-            TelemetryConfig {
-                log_level: "warn".to_owned(),
-                log_format: LogFormat::Json,
-                ..TelemetryConfig::default()
-            },
-        );
+        let metrics = Metrics::new();
+        let config = TelemetryConfig {
+            log_level: "warn".to_owned(),
+            log_format: LogFormat::Json,
+            ..TelemetryConfig::default()
+        };
         let guard = FlushGuard::start(io::sink(), &metrics).unwrap();
         let fmt_layer = fmt_layer(&config, None, &guard, &metrics).unwrap();
         tracing::subscriber::with_default(Registry::default().with(fmt_layer), || {

@@ -424,7 +424,9 @@ pub fn reference_markdown() -> String {
             other => other.as_str().to_owned(),
         };
         let labels: Vec<_> = row.labels.iter().map(|label| format!("`{label}`")).collect();
-        let (name, labels, help) = (row.name, labels.join(", "), row.help);
+        let name = row.name;
+        let labels = labels.join(", ");
+        let help = row.help;
         // Writing to a String does not fail.
         let _ = writeln!(out, "| `{name}` | {kind} | {labels} | {help} |");
     }

@@ -106,7 +106,8 @@ impl Recorder {
         }
         let recorder = builder.build_recorder();
         for row in rows {
-            let (name, help) = (row.name.into(), row.help.into());
+            let name = row.name.into();
+            let help = row.help.into();
             match row.kind {
                 MetricKind::Counter => recorder.describe_counter(name, None, help),
                 MetricKind::SecondsCounter | MetricKind::Gauge => {

@@ -71,7 +71,8 @@ impl Repr {
     /// the key are zero, so the length decides between `a` and `a\0`. The two chunks overlap.
     fn as_integers(&self) -> Option<(u128, u64, u8)> {
         let Self::Inline { length, bytes } = self else { return None };
-        let (first, last) = (bytes.first_chunk()?, bytes.last_chunk()?);
+        let first = bytes.first_chunk()?;
+        let last = bytes.last_chunk()?;
         Some((u128::from_be_bytes(*first), u64::from_be_bytes(*last), *length))
     }
 }

@@ -186,7 +186,8 @@ impl Rights {
     /// The rights that both have; fewer if these would need more than [`PREFIXES_MAX`] prefixes.
     #[must_use]
     pub fn limited_to(&self, limit: &Self) -> Self {
-        let (kept, mut both) = (self.retained_by(limit), limit.retained_by(self));
+        let kept = self.retained_by(limit);
+        let mut both = limit.retained_by(self);
         if kept.covers(&both) {
             return kept;
         }

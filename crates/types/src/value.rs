@@ -391,7 +391,8 @@ mod tests {
 
     #[test]
     fn metadata_affects_the_equality_of_entries_but_not_of_values() {
-        let (one, other) = (Value::new("one").unwrap(), Value::new("other").unwrap());
+        let one = Value::new("one").unwrap();
+        let other = Value::new("other").unwrap();
         let entry = KeyEntry::new(one.clone(), metadata(1));
         let later = KeyEntry::new(one.clone(), metadata(2));
         assert_eq!((entry.value(), later.value()), (&one, &one));

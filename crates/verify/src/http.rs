@@ -28,7 +28,8 @@ impl Outcome {
         let problem = || serde_json::from_slice::<Problem>(body).unwrap_or_default();
         Some(match (action, status) {
             (Action::Get { .. }, 200) => {
-                let (value, modify_index) = (String::from_utf8_lossy(body).into(), number("etag")?);
+                let value = String::from_utf8_lossy(body).into();
+                let modify_index = number("etag")?;
                 Self::Read {
                     index: number("bitacora-index")?,
                     found: Some(VersionedValue { value, modify_index }),

@@ -91,12 +91,14 @@ fn merge<'a>(logs: &'a [NodeLog], out: &mut Vec<Violation>) -> MergedLog<'a> {
 fn check_contiguous(NodeLog { node, entries }: &NodeLog, out: &mut Vec<Violation>) {
     let node = printable(node);
     for [before, entry] in entries.array_windows::<2>() {
-        let (one, other) = (before.index, entry.index);
+        let one = before.index;
+        let other = entry.index;
         if one.checked_add(1) != Some(other) {
             let message = format!("on {node} index {one} is followed by index {other}");
             out.push(Violation::new(Rule::LogShape, [], message));
         }
-        let (older, newer) = (before.term, entry.term);
+        let older = before.term;
+        let newer = entry.term;
         if newer < older {
             let message = format!("on {node} the term decreases at {other}: {older} to {newer}");
             out.push(Violation::new(Rule::Term, [], message));
@@ -221,8 +223,9 @@ fn check_unmatched_deletes(
         let possible =
             possible.get(&change.effects().collect::<Vec<_>>()).map_or(&[][..], Vec::as_slice);
         if indexes.len() > possible.len() {
-            let (what, logged, requested) =
-                (describe_change(change), indexes.len(), possible.len());
+            let what = describe_change(change);
+            let logged = indexes.len();
+            let requested = possible.len();
             let message = format!(
                 "{what} is in the log {logged} times (at {indexes:?}), not counting the \
                  acknowledged ones, but only {requested} operations can explain this"

@@ -170,7 +170,8 @@ fn check_read(key_changes: &KeyChanges, operation: &Operation) -> Mismatch {
         }
         (Some(found), Some(known)) if known.index > found.modify_index => {
             let what = if known.exists { "changed" } else { "deleted" };
-            let (value, at) = (printable(&found.value), known.index);
+            let value = printable(&found.value);
+            let at = known.index;
             let message =
                 format!("{value} was read at index {index}, but the key was {what} at {at}");
             Some((message, last))

@@ -208,7 +208,8 @@ impl Verdict {
         }
         writeln!(f, "ordered   {} of {} keys", self.keys_ordered, self.counts.keys)?;
         if let Some(key) = self.keys_given_up.first() {
-            let (count, key) = (self.keys_given_up.len(), super::violation::printable(key));
+            let count = self.keys_given_up.len();
+            let key = super::violation::printable(key);
             writeln!(
                 f,
                 "\nNOT PROVEN: the search for an order gave up on {count} keys, the first of them \

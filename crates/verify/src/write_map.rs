@@ -31,7 +31,9 @@ impl<'a> WriteMap<'a> {
     /// Builds the map, and returns the violations found on the way.
     pub(super) fn build(operations: &'a [Operation]) -> (Self, Vec<Violation>) {
         let mut violations = Vec::new();
-        let (writers, positions, operation_at) = (HashMap::new(), HashMap::new(), HashMap::new());
+        let writers = HashMap::new();
+        let positions = HashMap::new();
+        let operation_at = HashMap::new();
         let mut writes = Self { operations, writers, positions, operation_at };
         for (number, operation) in operations.iter().enumerate() {
             writes.record_values(number, operation, &mut violations);

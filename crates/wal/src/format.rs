@@ -109,7 +109,8 @@ impl SegmentHeader {
     }
 
     fn parse(block: &[u8]) -> Option<Result<(Self, u32), HeaderError>> {
-        let (head, rest) = (block.get(..12)?, block.get(16..4096)?);
+        let head = block.get(..12)?;
+        let rest = block.get(16..4096)?;
         let crc = u32_at(block, 12)?;
         let is_valid = crc32c::crc32c_append(crc32c::crc32c(head), rest) == crc;
         if !is_valid || head.get(..8)? != MAGIC {

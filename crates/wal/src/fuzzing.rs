@@ -262,7 +262,8 @@ struct LogContents {
 
 impl TestLog {
     fn open(disk: &MemDisk, options: &Options) -> Result<Self, WalError> {
-        let (disk, clock) = (Arc::new(disk.clone()), Arc::new(ManualClock::default()));
+        let disk = Arc::new(disk.clone());
+        let clock = Arc::new(ManualClock::default());
         let OpenedLog { writer, log, recovered } =
             open(disk, clock, Path::new(DIR), options, Arc::new(NoopObserver))?;
         let queue = Arc::new(ManualQueue::default());
@@ -299,7 +300,8 @@ impl TestLog {
     fn step(&mut self, input: &mut &[u8]) {
         let done = || Box::new(|_: Result<(), WalError>| ());
         let bounds = self.handle.bounds();
-        let (last, kind) = (bounds.last.or(bounds.purged), take_u8(input));
+        let last = bounds.last.or(bounds.purged);
+        let kind = take_u8(input);
         let payload = || Bytes::from(vec![kind; usize::from(kind).saturating_mul(5)]);
         let back = |by: u8| last.map(|last| Index::new(last.get().saturating_sub(u64::from(by))));
         let _ = match kind % 10 {
@@ -338,7 +340,8 @@ impl TestLog {
 /// If an invariant is broken.
 pub fn fuzz_recovery(bytes: &[u8]) {
     let mut input = bytes;
-    let (flags, steps) = (take_u8(&mut input), take_u8(&mut input) % 64);
+    let flags = take_u8(&mut input);
+    let steps = take_u8(&mut input) % 64;
     let options = Options {
         segment_size_bytes: [8192, 12288, 16384, 8192]
             .get(usize::from(flags & 3))
@@ -384,7 +387,8 @@ pub fn fuzz_recovery(bytes: &[u8]) {
 /// Corrupts one file. With `repair` the checksums are corrected afterwards.
 fn corrupt_file(disk: &MemDisk, input: &mut &[u8], repair: bool) {
     let files: Vec<(PathBuf, Vec<u8>)> = disk.all_file_contents().into_iter().collect();
-    let (kind, which) = (take_u8(input), usize::from(take_u8(input)));
+    let kind = take_u8(input);
+    let which = usize::from(take_u8(input));
     let at = take_u16(input);
     let pick = |which: usize| files.get(which.checked_rem(files.len())?);
     let Some((path, found)) = pick(which) else { return };

@@ -132,7 +132,8 @@ fn read_all(
         let corruption = Corruption::MissingFile;
         return Err(WalError::Corrupt { segment: 1, offset: 0, index: None, corruption });
     }
-    let (mut scanner, ids) = (LogScanner::new(None, covered), &listing.segments);
+    let mut scanner = LogScanner::new(None, covered);
+    let ids = &listing.segments;
     let read = scanner.read_segments((disk, dir), ids, OpenMode::Read, |loaded, scan| {
         report.segments.push(SegmentReport {
             id: scan.id,
@@ -150,9 +151,11 @@ fn read_all(
         }
     });
     let LogScanner { owner, content, map, damage, .. } = scanner;
-    (report.owner, report.purged) = (owner, content.purged_upto());
+    report.owner = owner;
+    report.purged = content.purged_upto();
     (report.first, report.last) = content.range.unzip();
-    (report.has_vote, report.has_committed) = (content.vote.is_some(), content.committed.is_some());
+    report.has_vote = content.vote.is_some();
+    report.has_committed = content.committed.is_some();
     read?;
     report.damage = damage;
     Ok((content, map))

@@ -165,7 +165,8 @@ fn recover(
     ids: &[u64],
 ) -> Result<InitialState, WalError> {
     let mut scanner = LogScanner::new(Some((options.cluster, options.node)), options.covered);
-    let (mut before, mut newest) = (None, None);
+    let mut before = None;
+    let mut newest = None;
     // Nothing is written until all files are read: if a later file is corrupt, all files must stay
     // as they are.
     scanner.read_segments((disk, dir), ids, OpenMode::Write, |loaded, scan| {

@@ -168,7 +168,8 @@ impl LogScanner {
         mut visit: impl FnMut(&LoadedSegment, &SegmentScan),
     ) -> Result<(), WalError> {
         for id in ids {
-            let (path, is_last) = (dir.join(segment_name(*id)), Some(id) == ids.last());
+            let path = dir.join(segment_name(*id));
+            let is_last = Some(id) == ids.last();
             let file = disk.open(&path, mode).map_err(|e| WalError::io("open", &path, e))?;
             let loaded = LoadedSegment::read(file.clone(), &path, *id);
             let size_bytes = loaded.as_ref().map_or(0, |loaded| loaded.header.size);
@@ -188,7 +189,9 @@ impl LogScanner {
             return Err(damage);
         }
         self.map.apply(OffsetChange::Clear);
-        (self.content.vote, self.previous, self.damage) = (None, None, Some(damage));
+        self.content.vote = None;
+        self.previous = None;
+        self.damage = Some(damage);
         Ok(())
     }
 
@@ -322,7 +325,8 @@ impl LogScanner {
         // The writer syncs each change of the entries before the next batch.
         let first = self.content.purged_upto().map_or(Index::default(), Index::next);
         self.content.range = link.synced.filter(|last| first <= *last).map(|last| (first, last));
-        (scan.end, scan.chain) = (offset, link.previous);
+        scan.end = offset;
+        scan.chain = link.previous;
         Ok(true)
     }
 
@@ -433,7 +437,8 @@ pub(crate) fn find_torn_tail(
 ) -> (Vec<u64>, Option<TornTail>) {
     let end = scan.end;
     let rest = usize::try_from(end).ok().and_then(|at| loaded.bytes.get(at..)).unwrap_or_default();
-    let (mut offsets, mut bytes) = (Vec::new(), 0);
+    let mut offsets = Vec::new();
+    let mut bytes = 0;
     if rest.iter().take(8).any(|byte| *byte != 0) {
         let ends = |chunk: &[u8]| chunk.iter().all(|byte| *byte == 0);
         let length = rest.chunks(8).position(ends).unwrap_or(rest.len().div_ceil(8));

@@ -493,7 +493,8 @@ mod tests {
 
     #[test]
     fn a_log_that_closes_does_not_fill_a_file_to_its_end() {
-        let (disk, dir) = (Arc::new(MemDisk::new()), Path::new("log"));
+        let disk = Arc::new(MemDisk::new());
+        let dir = Path::new("log");
         // With the pauses, filling this file takes at least eight seconds.
         let size = 1 << 30;
         let spares = SparePool::new(disk.clone(), dir, size, &[]);

@@ -56,11 +56,13 @@ pub fn spawn(opened: OpenedLog, limits: Limits) -> io::Result<(Handle, LogThread
     let (sender, receiver) = channel();
     let send_state =
         Mutex::new(SendState { sender: Some(sender), hints: CommitHintBuffer::default() });
-    let (waiting, capacity) = (AtomicUsize::new(0), limits.queue_requests);
+    let waiting = AtomicUsize::new(0);
+    let capacity = limits.queue_requests;
     let queue = Arc::new(ThreadQueue { send_state, waiting, capacity });
     let handle = log.handle(queue.clone());
     let (wake, woken) = sync_channel(1);
-    let (spares, observer) = (writer.spare_pool(), writer.observer());
+    let spares = writer.spare_pool();
+    let observer = writer.observer();
     spares.enable_waiting_for_space();
     let spare_pool = spares.clone();
     let spare = Builder::new()
@@ -238,9 +240,11 @@ fn collect_batch(
     batch: &mut Vec<Request>,
     limits: Limits,
 ) -> usize {
-    let (mut bytes, mut slots) = (0_u64, 0_usize);
+    let mut bytes = 0_u64;
+    let mut slots = 0_usize;
     for Queued { hint, request } in std::iter::once(first).chain(more.try_iter()) {
-        (bytes, slots) = (bytes.saturating_add(request.payload_bytes()), slots.saturating_add(1));
+        bytes = bytes.saturating_add(request.payload_bytes());
+        slots = slots.saturating_add(1);
         batch.extend(hint);
         batch.push(request);
         if bytes >= limits.batch_bytes {

@@ -223,7 +223,8 @@ impl View {
         let start = u64::from(offsets.first().copied().unwrap_or_default());
         let near = |at: &&u32| u64::from(**at).saturating_sub(start) < max_bytes.max(1);
         let offsets: Vec<u32> = offsets.iter().take(count).take_while(near).copied().collect();
-        let (id, file) = (segment.id, segment.file.clone());
+        let id = segment.id;
+        let file = segment.file.clone();
         Ok((ReadPlan::OnDisk { segment: id, file, first: from, offsets }, inner.generation))
     }
 }

@@ -332,7 +332,8 @@ impl Writer {
         if std::mem::take(&mut self.pending.needs_sync) && self.sync_all()? {
             let sync = self.clock.monotonic().saturating_sub(written);
             let write = written.saturating_sub(started);
-            let (requests, entries) = (self.pending.completions.len(), self.pending.entries);
+            let requests = self.pending.completions.len();
+            let entries = self.pending.entries;
             let bytes = std::mem::take(&mut self.pending.bytes);
             let upto = self.synced;
             self.observer.synced(SyncEvent {

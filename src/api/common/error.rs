@@ -202,7 +202,8 @@ impl From<StoreError> for ApiError {
                 api.with_extensions(|it| it.actual = Some(actual)).with_outcome(error.outcome())
             }
             StoreError::Compacted { first, first_unix_ms } => api.with_extensions(|it| {
-                (it.first_index, it.first_time_ms) = (Some(first.get()), *first_unix_ms);
+                it.first_index = Some(first.get());
+                it.first_time_ms = *first_unix_ms;
             }),
             StoreError::Lost { restore, .. } => {
                 api.with_extensions(|it| it.first_index = Some(restore.get()))

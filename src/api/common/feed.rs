@@ -121,7 +121,8 @@ pub(crate) fn stream_response(
     (max_staleness, access): (Duration, Access),
 ) -> Response {
     let content_type = feed.content_type();
-    let (stop, started) = (app.tasks.stop_token(), Instant::now());
+    let stop = app.tasks.stop_token();
+    let started = Instant::now();
     let last_bookmark = feed.has_grace_period().then_some(started);
     let gauge = app.metrics.api.log_tails.increment_scoped();
     // The client may never read it.
@@ -358,7 +359,8 @@ impl<F: Feed> FeedStream<F> {
             if newest.len() >= CACHED_FEEDS_MAX {
                 newest.clear();
             }
-            let (is_full, bytes) = (next < end, first.clone());
+            let is_full = next < end;
+            let bytes = first.clone();
             newest.insert(name.to_owned(), CachedChunk { id, from, next, is_full, bytes });
         }
         Ok((ready_chunks(first.into_iter().chain(second)).chain(chunks).boxed(), next))

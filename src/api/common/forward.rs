@@ -68,7 +68,8 @@ impl<'a> Request<'a> {
     pub(crate) fn new(head: &'a Parts, body: Bytes, deadline: Instant, may_forward: bool) -> Self {
         let Parts { method, uri, headers, .. } = head;
         let trace = trace_context(head);
-        let (is_idempotent, is_lock_wait) = (false, false);
+        let is_idempotent = false;
+        let is_lock_wait = false;
         Self {
             method,
             uri,
@@ -200,8 +201,8 @@ pub(crate) fn check_addressee(app: &App, headers: &HeaderMap) -> Result<(), ApiE
 
 /// The time that the leader gets for a request with this deadline.
 pub(super) fn leader_timeout(deadline: Instant) -> Duration {
-    let (remaining, [min, max]) =
-        (deadline.saturating_duration_since(Instant::now()), RESPONSE_MARGIN);
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    let [min, max] = RESPONSE_MARGIN;
     remaining.saturating_sub((remaining / 10).clamp(min, max)).max(Duration::from_millis(1))
 }
 

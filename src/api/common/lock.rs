@@ -79,7 +79,8 @@ pub(crate) async fn retry_cleanup<T, F>(app: &App, attempt: impl Fn() -> F)
 where
     F: Future<Output = Result<T, ApiError>>,
 {
-    let (stop, deadline) = (app.tasks.stop_token(), Instant::now() + CLEANUP_TIMEOUT);
+    let stop = app.tasks.stop_token();
+    let deadline = Instant::now() + CLEANUP_TIMEOUT;
     while Instant::now() < deadline && stop.sleep(CLEANUP_RETRY_DELAY).await {
         // Both branches are cancel-safe: the attempt is idempotent.
         tokio::select! {

@@ -31,7 +31,8 @@ pub(crate) async fn change(
     change: &MembershipChange,
     mode: ChangeMode,
 ) -> Result<Served<(ChangePlan, Option<Index>)>, ApiError> {
-    let (cluster, deadline) = (app.store.cluster(), request.deadline);
+    let cluster = app.store.cluster();
+    let deadline = request.deadline;
     let mut may_be_applied = false;
     loop {
         match forward::forward_unless_leader(app, request).await {

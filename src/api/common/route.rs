@@ -153,7 +153,8 @@ impl Attempts<'_> {
     where
         R: Future<Output = Result<T, SendError>>,
     {
-        let (app, routing) = (self.app, self.routing);
+        let app = self.app;
+        let routing = self.routing;
         while let Route::Forward(leader) = app.store.route(routing.deadline).await? {
             if let Some(uri) = routing.redirect {
                 return require_leader(app, uri, routing.deadline).await.map(|()| None);
@@ -199,7 +200,9 @@ impl Attempts<'_> {
         leadership: &Leadership,
         sending: impl Future<Output = T>,
     ) -> Result<Option<T>, ApiError> {
-        let (store, routing, now) = (&self.app.store, self.routing, Instant::now());
+        let store = &self.app.store;
+        let routing = self.routing;
+        let now = Instant::now();
         // A write that is sent at the last moment would only end with an unknown outcome.
         let wait_until = now + routing.deadline.saturating_duration_since(now) / 2;
         let cost = routing.bytes.map_or(0, |it| FORWARD_COST + it as u64 / BYTES_PER_COST_UNIT);

@@ -74,7 +74,8 @@ impl Transfer {
         let retained = RetainedValues::new(&app.store, at);
         let deadline = Instant::now() + send_timeout(length);
         let mut sender = ChunkSender { retained, memory, sender, deadline };
-        let (metrics, taken_unix_ms) = (app.metrics.clone(), app.store.wall_unix_ms());
+        let metrics = app.metrics.clone();
+        let taken_unix_ms = app.store.wall_unix_ms();
         let encoding = app.tasks.spawn_blocking("backup", move || {
             let _permit = permit;
             encode(&mut sender)?;
@@ -97,7 +98,8 @@ pub(crate) fn send_verified(
     chunks: impl Iterator<Item = io::Result<Bytes>>,
     mut send: impl FnMut(Bytes) -> Option<()>,
 ) -> Option<()> {
-    let (mut last, mut is_aborted) = (None, false);
+    let mut last = None;
+    let mut is_aborted = false;
     let verified = verify_chunks(chunks.take_while(|chunk| {
         let Ok(chunk) = chunk else { return true };
         is_aborted = last.replace(chunk.clone()).is_some_and(|before| send(before).is_none());

@@ -107,7 +107,8 @@ impl WriteMeter {
 impl Drop for WriteMeter {
     fn drop(&mut self) {
         let Some(result) = self.result else { return };
-        let (metrics, exemplar) = (&self.app.metrics.api, self.app.traces.exemplar(self.trace));
+        let metrics = &self.app.metrics.api;
+        let exemplar = self.app.traces.exemplar(self.trace);
         metrics.writes.increment(self.op, result);
         metrics.write_duration.observe_with_exemplar(self.op, self.started.elapsed(), exemplar);
     }

@@ -55,7 +55,8 @@ impl ResponseBudget {
 
     /// Ends a read on another thread.
     pub(super) fn return_to_runtime(&mut self) {
-        (self.waiter, self.mark) = (None, None);
+        self.waiter = None;
+        self.mark = None;
     }
 
     /// Takes the memory that [`Self::read_range`] would take after puts of this size in the range.
@@ -112,7 +113,8 @@ impl ResponseBudget {
         range: &RangeRequest,
         keep_bytes: usize,
     ) -> Result<Selection, Status> {
-        let (keys, values) = (range.key_range()?, view.values());
+        let keys = range.key_range()?;
+        let values = view.values();
         let Some(at) = range.revision_index() else {
             return self.select_from(
                 view.range(&keys).map(borrowed).map(Ok),

@@ -95,7 +95,8 @@ impl Call {
         limit: BodyLimit,
         body: Body,
     ) -> Result<T, ApiError> {
-        let (app, head) = (&self.app, &*self.head);
+        let app = &self.app;
+        let head = &*self.head;
         params::refuse_idempotency_key(&head.headers, "not possible here; use it with /v1/txn")?;
         let mut params = Params::parse(&head.uri)?;
         let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
@@ -113,7 +114,8 @@ impl Call {
         if body.len() != length {
             body = self.budget.acquire(body::charged_bytes(body.len()))?.attach(body);
         }
-        (self.deadline, self.body) = (deadline, body);
+        self.deadline = deadline;
+        self.body = body;
         self.encoding.decode(&self.body)
     }
 
@@ -196,7 +198,8 @@ impl Call {
     ) -> Result<(Written, HeaderMap), Status> {
         let Self { app, trace, deadline, .. } = self;
         let mut meter = write::WriteMeter::start(app, op, *trace);
-        let (budget, principal) = (self.budget.clone(), self.access.principal());
+        let budget = self.budget.clone();
+        let principal = self.access.principal();
         let options = WriteOptions {
             budget,
             principal,

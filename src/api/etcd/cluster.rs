@@ -32,7 +32,8 @@ pub(super) async fn remove(
     call.read_barrier().await?;
     let status = call.app.store.status();
     let name = status.member(RaftId::new(request.id)).ok_or(MEMBER_NOT_FOUND)?.name.clone();
-    let (change, request) = (MembershipChange::Remove { name }, call.to_forward(false));
+    let change = MembershipChange::Remove { name };
+    let request = call.to_forward(false);
     let mode = ChangeMode::default();
     Ok(match membership::change(&call.app, (&request, &call.access), &change, mode).await? {
         Served::Local(_) => Reply::new(member_list(&call)),
@@ -45,7 +46,8 @@ pub(super) async fn move_leader(
     call: Call,
     request: MoveLeaderRequest,
 ) -> Result<Reply<HeaderResponse>, Status> {
-    let (status, target) = (call.app.store.status(), RaftId::new(request.target_id));
+    let status = call.app.store.status();
+    let target = RaftId::new(request.target_id);
     if status.role != Role::Leader {
         return Err(NOT_LEADER.into());
     }

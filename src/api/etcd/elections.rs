@@ -94,7 +94,9 @@ fn leader_response(header: ResponseHeader, (key, entry): &(Key, KeyEntry)) -> Le
 /// A stream with the current leader, and with each later leader or value.
 pub(super) async fn observe(app: App, request: Request) -> Result<Response, Status> {
     let (call, request) = Call::read_request(app, Method::Observe.spec().body, request).await?;
-    let (app, encoding, name) = (&call.app, call.encoding, readable_name(&call, request)?);
+    let app = &call.app;
+    let encoding = call.encoding;
+    let name = readable_name(&call, request)?;
     // The stream must not begin with a leader that has resigned before this call.
     call.read_barrier().await?;
     // Other streams may have taken the memory meanwhile.
@@ -127,7 +129,8 @@ impl Observer {
     }
 
     fn announce(&self, leaders: Vec<(Key, IndexEntry)>) -> Chunks {
-        let (header, encoding) = (header(&self.app, self.app.store.revision().0), self.encoding);
+        let header = header(&self.app, self.app.store.revision().0);
+        let encoding = self.encoding;
         let permit = self.budget.overdraw(leaders.content_bytes());
         let encode = move |leader| {
             let _permit = &permit;

@@ -151,7 +151,8 @@ fn check_txn_field_count(message: &[u8]) -> Result<(), ApiError> {
         TxnRequest,
         RequestOp,
     }
-    let (mut pending, mut parts) = (vec![(MessageKind::TxnRequest, message)], 0);
+    let mut pending = vec![(MessageKind::TxnRequest, message)];
+    let mut parts = 0;
     while let Some((outer, mut input)) = pending.pop() {
         while !input.is_empty() {
             match (&outer, next_field(&mut input).ok_or_else(|| invalid("a field is malformed"))?) {

@@ -94,7 +94,8 @@ async fn with_fresh_state<T: Send + 'static>(
         let ReadOutput { value: view, index, staleness } = store.state_view(consistency);
         find(&view, budget).map(|value| ReadOutput { value, index, staleness })
     };
-    let (store, new_budget) = (&call.app.store, || ResponseBudget::new(call.budget.clone()));
+    let store = &call.app.store;
+    let new_budget = || ResponseBudget::new(call.budget.clone());
     let is_short = !is_heavy && store.with_state(|state| can_read_inline(state, ranges));
     let found = if let Some(found) = is_short.then(|| read(store, new_budget())).filter(is_final) {
         found
@@ -109,7 +110,8 @@ async fn with_fresh_state<T: Send + 'static>(
 }
 
 pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply<PutResponse>, Status> {
-    let (command, ranges) = (request.command()?, Vec::from_iter(request.previous_range()));
+    let command = request.command()?;
+    let ranges = Vec::from_iter(request.previous_range());
     let format = move |written: &Written, reader: &mut WriteReader| {
         let response = request.response(&mut written.result.results.iter(), reader)?;
         Ok(PutResponse { header: Some(written.header), ..response })
@@ -121,7 +123,8 @@ pub(super) async fn delete_range(
     call: Call,
     request: DeleteRangeRequest,
 ) -> Result<Reply<DeleteRangeResponse>, Status> {
-    let (command, ranges) = (request.command()?, Vec::from_iter(request.previous_range()));
+    let command = request.command()?;
+    let ranges = Vec::from_iter(request.previous_range());
     let format = move |written: &Written, reader: &mut WriteReader| {
         let response = request.response(&mut written.result.results.iter(), reader)?;
         Ok(DeleteRangeResponse { header: Some(written.header), ..response })
@@ -148,7 +151,8 @@ pub(super) async fn compact(
 }
 
 pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<Reply<TxnResponse>, Status> {
-    let (command, ranges) = (Command::Txn(request.to_txn()?), request.ranges());
+    let command = Command::Txn(request.to_txn()?);
+    let ranges = request.ranges();
     let _permits = (
         write::charge_elements(&call.budget, &command)?,
         call.budget.acquire(ranges.len() * RANGE_BYTES)?,

@@ -130,7 +130,8 @@ impl LargeRange {
 
     /// The body of `head` with these keys. If a read fails, gRPC gets its status, and JSON is cut off.
     pub(super) fn into_body(self, head: &RangeResponse, call: &Call, held: ResponseBudget) -> Body {
-        let (encoding, encoded_len) = (call.encoding, self.encoded_len);
+        let encoding = call.encoding;
+        let encoded_len = self.encoded_len;
         let batches = self.into_batches(call.app.store.clone(), call.budget.clone());
         let chunks = large_message::chunks(encoding, head, batches, encoded_len).boxed();
         Body::new(StreamBody::new(stream::unfold(Some((chunks, held)), move |open| async move {

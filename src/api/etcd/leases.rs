@@ -51,7 +51,8 @@ pub(super) async fn grant(
     if request.ttl > TTL_MAX_S {
         return Err(TTL_TOO_LARGE.into());
     }
-    let (ttl, lease) = (request.ttl.max(TTL_MIN_S), to_lease_id(request.id));
+    let ttl = request.ttl.max(TTL_MIN_S);
+    let lease = to_lease_id(request.id);
     let ttl_ms = ttl.unsigned_abs().saturating_mul(1000);
     let format = |Written { result, header, .. }| {
         let Some(TxnOpResult::Granted { lease }) = result.results.first() else {
@@ -87,7 +88,8 @@ pub(super) async fn keep_alive(
         Served::Forwarded(response) => return Ok(Reply::Encoded(response)),
         Served::Local(ttl) => ttl,
     };
-    let (header, id) = (Some(call.header()), request.id);
+    let header = Some(call.header());
+    let id = request.id;
     Ok(Reply::new(LeaseGrantResponse { header, id, ttl }))
 }
 
@@ -172,7 +174,9 @@ impl KeepAliveStream {
 
 /// Waits for a request, and serves it together with all others that have arrived.
 async fn serve_arrived(call: &Call, requests: &mut MessageStream) -> Result<Option<Bytes>, Status> {
-    let (mut ids, mut bytes, mut next) = (Vec::new(), 0, requests.next().await?);
+    let mut ids = Vec::new();
+    let mut bytes = 0;
+    let mut next = requests.next().await?;
     while let Some(message) = next.take() {
         ids.push(Encoding::Grpc.decode::<LeaseRequest>(&message)?.id);
         bytes += message.len();
@@ -233,7 +237,8 @@ pub(super) async fn list(call: Call, _: Empty) -> Result<Reply<LeaseLeasesRespon
         return Ok(Reply::Encoded(response));
     }
     let find = |store: &Store| {
-        let (mut all, mut from) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut from = None;
         loop {
             let page = store.leases(from, LIST_PAGE_LEN, 0)?;
             all.extend(page.iter().map(|one| LeaseStatus { id: lease_number(one.id) }));

@@ -148,8 +148,8 @@ impl<'a> Waiter<'a> {
 
     async fn enqueue(&self, put: Command) -> Result<Receipt, ApiError> {
         let Call { app, budget, access, head, trace, .. } = self.call;
-        let (principal, deadline) =
-            (access.principal(), Instant::now() + app.config.limits.request_timeout);
+        let principal = access.principal();
+        let deadline = Instant::now() + app.config.limits.request_timeout;
         let options = WriteOptions {
             budget: budget.clone(),
             principal,
@@ -225,7 +225,8 @@ impl<'a> Waiter<'a> {
                 .await?
         };
         let Outcome::Put { previous } = outcome else { return Ok(WriteOutcome::NotApplied) };
-        let (set_at, mut seen) = (position.index, position.index);
+        let set_at = position.index;
+        let mut seen = position.index;
         loop {
             // An earlier call may have the lock with this key, unless a client is ahead.
             let mut ahead = None;

@@ -126,7 +126,8 @@ pub(super) async fn hash_kv(
     request: HashKvRequest,
 ) -> Result<Reply<HashKvResponse>, Status> {
     let hash = move |store: &Store| {
-        let (view, all) = (store.state_view(Consistency::Stale).value, KeyRange::all());
+        let view = store.state_view(Consistency::Stale).value;
+        let all = KeyRange::all();
         let revision = budget::revision(&view);
         let at = range::revision_index(request.revision).unwrap_or(revision);
         let at = budget::check_revision(&view, at)?;

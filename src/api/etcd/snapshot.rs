@@ -98,7 +98,8 @@ impl Write for Responses<'_> {
         let blob = bytes.get(..BLOB_MAX_BYTES).unwrap_or(bytes).to_vec();
         let length = blob.len();
         self.remaining_bytes = self.remaining_bytes.saturating_sub(length as u64);
-        let (header, remaining_bytes) = (self.header.take(), self.remaining_bytes);
+        let header = self.header.take();
+        let remaining_bytes = self.remaining_bytes;
         let response = SnapshotResponse { header, remaining_bytes, blob };
         let sent = self.sender.send(Frame::data(self.encoding.encode_stream_item(&response)));
         sent.map(|()| length).ok_or_else(|| io::ErrorKind::BrokenPipe.into())

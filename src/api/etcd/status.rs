@@ -96,7 +96,8 @@ impl Status {
                 let ErrorInfo { reason, domain, metadata } = self.info();
                 let details =
                     vec![EtcdErrorDetail { type_url: ERROR_INFO, domain, reason, metadata }];
-                let (code, message) = (self.code as i32, &self.message);
+                let code = self.code as i32;
+                let message = &self.message;
                 Json(StatusJson { error: message, code, message, details }).into_response()
             }
         };

@@ -199,7 +199,8 @@ impl WatchStream {
         let cache_key = format.cache_key(&keys);
         let permit = self.budget.acquire(WATCH_BYTES + 3 * bounds + cache_key.capacity())?;
         subscriber.subscribe(id, keys.clone(), from);
-        let (wants_bookmarks, is_behind) = (progress_notify, from < now);
+        let wants_bookmarks = progress_notify;
+        let is_behind = from < now;
         let watch = Watch {
             keys,
             format,
@@ -310,7 +311,9 @@ impl Feed for WatchStream {
             // A client that has sent its last message still listens.
             Ok(None) => self.messages = None,
             Err(error) => {
-                (self.messages, self.request, self.is_broken) = (None, Some(Err(error)), true);
+                self.messages = None;
+                self.request = Some(Err(error));
+                self.is_broken = true;
             }
         }
     }

@@ -60,8 +60,8 @@ impl EventFormat {
         let flags =
             [self.has_puts, self.has_deletes, self.has_previous, self.has_fragments].map(u8::from);
         let id = (self.encoding == Encoding::Json).then_some(self.watch_id);
-        let (start, end) =
-            (keys.start.escape_ascii(), keys.end.as_deref().unwrap_or_default().escape_ascii());
+        let start = keys.start.escape_ascii();
+        let end = keys.end.as_deref().unwrap_or_default().escape_ascii();
         format!("etcd {flags:?} {id:?} {start}\n{end}")
     }
 }
@@ -216,7 +216,9 @@ impl Events {
         let mut rest = VecDeque::from(changes);
         let next_response = move || {
             let first = rest.front()?;
-            let (revision, mut bytes, mut count) = (first.index, event_len(first), 1);
+            let revision = first.index;
+            let mut bytes = event_len(first);
+            let mut count = 1;
             let belongs = |it: &KeyChange| self.batch_revision.is_some() || it.index == revision;
             let fits = |bytes| !self.format.has_fragments || bytes <= FRAGMENT_BYTES;
             while let Some(change) =

@@ -65,7 +65,8 @@ pub(super) async fn propose<T: Send + 'static>(
     format: impl Fn(&Written, &mut WriteReader) -> Result<T, Status> + Send + 'static,
 ) -> Result<Reply<T>, Status> {
     let budget = ResponseBudget::new(call.budget.clone());
-    let (mut reader, mut reservation) = (WriteReader { budget, historical: VecDeque::new() }, None);
+    let mut reader = WriteReader { budget, historical: VecDeque::new() };
+    let mut reservation = None;
     let puts = if ranges.is_empty() { Vec::new() } else { put_sizes(command) };
     let put_bytes = puts.iter().map(|(_, bytes)| bytes).sum::<usize>();
     let is_small = ranges.is_empty()
@@ -76,7 +77,8 @@ pub(super) async fn propose<T: Send + 'static>(
         check_rights(call, &ranges)?;
         call.read_barrier().await?;
         let prepared = Box::pin(prepare(call, (ranges, puts), reader)).await?;
-        (reader, reservation) = (prepared.0, Some(prepared.1));
+        reader = prepared.0;
+        reservation = Some(prepared.1);
     }
     let (written, headers) = call.write(op, command).await?;
     let scan = reservation.map(|reservation| reservation.scan);
@@ -125,7 +127,8 @@ async fn prepare(
     mut reader: WriteReader,
 ) -> Result<(WriteReader, Reservation), Status> {
     let scan = Arc::new(call.budget.acquire_scan(call.deadline).await?);
-    let (store, mut memory) = (&call.app.store, ResponseBudget::new(call.budget.clone()));
+    let store = &call.app.store;
+    let mut memory = ResponseBudget::new(call.budget.clone());
     let _waiters = (reader.budget.cancel_on_drop(store), memory.cancel_on_drop(store));
     let read = move |store: &Store| {
         let view = store.state_view(Consistency::Linearizable).value;

@@ -200,7 +200,8 @@ impl WriteRequest {
         Follower(id): Follower,
         command: Command,
     ) -> Result<Written, ApiError> {
-        (self.options.durable_on, self.context.may_forward) = (Some(id), true);
+        self.options.durable_on = Some(id);
+        self.context.may_forward = true;
         let written = self.submit(command).await?;
         let Context { app, deadline, .. } = &self.context;
         // So that a stale read here shows it. The write has succeeded also if this is late.

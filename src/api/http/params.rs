@@ -128,7 +128,8 @@ impl Params {
             return Ok(RequestedKeys(KeyRange::from(&Key::new(key_bytes)?)));
         }
         let mut bytes = |name| self.bytes(name).unwrap_or_default();
-        let (prefix, start) = (bytes("prefix"), bytes("start"));
+        let prefix = bytes("prefix");
+        let start = bytes("start");
         Ok(RequestedKeys(KeyRange::prefix(prefix).intersect(start, self.bytes("end"))))
     }
 

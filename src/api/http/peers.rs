@@ -132,7 +132,8 @@ mod tests {
         let memory = bitacora_admission::ProcessMemory::new(0, || None);
         let admission =
             Admission::new(capacity, memory, Arc::default(), bitacora_tasks::Tasks::new());
-        let (inbox, metrics) = (&inbox, &metrics);
+        let inbox = &inbox;
+        let metrics = &metrics;
         let part = |at| async move {
             tokio::time::sleep(Duration::from_secs(1)).await;
             (at < PARTS).then(|| (Ok::<_, std::io::Error>(Bytes::from(vec![0; 1 << 20])), at + 1))

@@ -33,7 +33,8 @@ pub(crate) async fn receive(State(app): State<App>, request: Request) -> Result<
     let (head, incoming) = request.into_parts();
     peers::require_node(&app.auth, &head)?;
     let timeout = Params::parse(&head.uri)?.timeout(app.config.limits.request_timeout)?;
-    let (deadline, budget) = (Instant::now() + timeout, request_budget(&head.extensions));
+    let deadline = Instant::now() + timeout;
+    let budget = request_budget(&head.extensions);
     let body = body::read_up_to(incoming, &head, MESSAGE_MAX_BYTES, deadline).await?;
     let is_complete = |writes: &Vec<Write>| {
         !writes.is_empty() && writes.iter().all(|write| !write.proposal.is_empty())
@@ -64,7 +65,8 @@ async fn propose(
     if matches!(command, Command::Upgrade { .. } | Command::Token(_)) {
         return Err(malformed());
     }
-    let (acks, durable_on) = (write.acks.map(Into::into), write.durable_on.map(RaftId::new));
+    let acks = write.acks.map(Into::into);
+    let durable_on = write.durable_on.map(RaftId::new);
     let options = WriteOptions {
         budget: budget.clone(),
         principal,

@@ -150,7 +150,8 @@ fn charge_response(budget: &Budget, mut response: Response) -> Result<Response, 
     // For an error that `routes` encodes again. It may have the results of a transaction.
     response.extensions_mut().insert(budget.clone());
     // A stream does its work while it is sent.
-    let (scheduled, budget) = (budget.scheduled().filter(|_| reserved.is_none()), budget.clone());
+    let scheduled = budget.scheduled().filter(|_| reserved.is_none());
+    let budget = budget.clone();
     Ok(response.map(|body| Body::new(ChargedBody { body, budget, scheduled, reserved })))
 }
 

@@ -47,7 +47,9 @@ pub struct BootstrapState {
 /// Builds the routes.
 pub fn router(state: BootstrapState) -> Router {
     let bootstrap = |State(state): State<BootstrapState>, request: Request| async move {
-        let (inbox, metrics, auth) = (&state.inbox, &*state.metrics, &state.auth);
+        let inbox = &state.inbox;
+        let metrics = &*state.metrics;
+        let auth = &state.auth;
         let context = PeerContext { inbox, metrics, auth, admission: None };
         peers::handle_message(context, Rpc::Control, request).await
     };

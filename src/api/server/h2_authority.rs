@@ -189,15 +189,19 @@ impl StringLiteral {
 
 /// Decodes Huffman code. `None` if a character is not in [`HUFFMAN_SYMBOLS_BY_LENGTH`].
 fn decode_huffman(bytes: &[u8]) -> Option<Vec<u8>> {
-    let (mut text, mut bits, mut position) = (Vec::new(), 0_usize, 0_usize);
+    let mut text = Vec::new();
+    let mut bits = 0_usize;
+    let mut position = 0_usize;
     for bit in bytes.iter().flat_map(|byte| (0..8).rev().map(move |shift| byte >> shift & 1)) {
         let characters = HUFFMAN_SYMBOLS_BY_LENGTH.get(bits)?;
         position = position << 1 | usize::from(bit);
         if let Some(later) = position.checked_sub(characters.len()) {
-            (bits, position) = (bits.saturating_add(1), later);
+            bits = bits.saturating_add(1);
+            position = later;
         } else {
             text.push(*characters.get(position)?);
-            (bits, position) = (0, 0);
+            bits = 0;
+            position = 0;
         }
     }
     Some(text)
@@ -241,7 +245,8 @@ impl HpackReader<'_> {
     }
 
     fn text(&mut self) -> Option<StringLiteral> {
-        let (head, length) = (self.offset, self.number(0x7f)?);
+        let head = self.offset;
+        let length = self.number(0x7f)?;
         let bytes = self.offset
             ..self.offset.checked_add(length).filter(|end| *end <= self.payload.len())?;
         self.offset = bytes.end;
@@ -336,8 +341,10 @@ mod tests {
     fn many_short_frames_are_read_in_several_turns() {
         let short = frame(0, 0, &[b"x"]);
         let sent = [vec![1; PREFACE_BYTES], short.repeat(20 * FRAMES_PER_POLL)].concat();
-        let (mut rewriter, mut rest) = (AuthorityRewriter::new(Arc::default()), sent.as_slice());
-        let (mut cx, mut space) = (Context::from_waker(Waker::noop()), vec![0; sent.len()]);
+        let mut rewriter = AuthorityRewriter::new(Arc::default());
+        let mut rest = sent.as_slice();
+        let mut cx = Context::from_waker(Waker::noop());
+        let mut space = vec![0; sent.len()];
         let mut buffer = ReadBuf::new(&mut space);
         while buffer.remaining() > 0 {
             let before = buffer.remaining();
@@ -361,8 +368,9 @@ mod tests {
         for (arrive, capacity) in
             (1..=sent.len()).flat_map(|arrive| [1, 7, 99].map(|it| (arrive, it)))
         {
-            let (mut rewriter, mut read, mut space) =
-                (AuthorityRewriter::new(Arc::default()), Vec::new(), vec![0; capacity]);
+            let mut rewriter = AuthorityRewriter::new(Arc::default());
+            let mut read = Vec::new();
+            let mut space = vec![0; capacity];
             for mut chunk in sent.chunks(arrive) {
                 loop {
                     let mut buffer = ReadBuf::new(&mut space);

@@ -69,7 +69,8 @@ impl Server {
         let socket = CoalescingWriter::new(socket, input.clone());
         let streams = self.serve_streams(socket.clone(), state, &input);
         let mut serve = pin!(socket.drive(streams.map_err(io::Error::other)));
-        let (mut scheduled, mut buffers) = (None, account.empty_permit());
+        let mut scheduled = None;
+        let mut buffers = account.empty_permit();
         std::future::poll_fn(|cx| {
             // The tenant of the connection may change with each request.
             let turn = scheduled.get_or_insert_with(|| account.scheduled());
@@ -222,21 +223,26 @@ async fn send_with_timeout(mut stream: Pin<&mut impl Future<Output = ()>>) -> bo
     // Checks several times: the process may have had no CPU for a moment.
     let pause = STALL_TIMEOUT / u32::from(CHECKS_PER_TIMEOUT);
     // Most responses never wait for their client, and need no timer.
-    let (mut timer, mut checks, mut progress) = (None, 0_u8, SendProgress::default());
+    let mut timer = None;
+    let mut checks = 0_u8;
+    let mut progress = SendProgress::default();
     std::future::poll_fn(|cx| {
         SEND_PROGRESS.set(progress);
         if stream.as_mut().poll(cx).is_ready() {
             return Poll::Ready(true);
         }
         if SEND_PROGRESS.get() != progress {
-            (timer, checks, progress) = (None, 0, SEND_PROGRESS.get());
+            timer = None;
+            checks = 0;
+            progress = SEND_PROGRESS.get();
         }
         if !progress.is_blocked {
             return Poll::Pending;
         }
         while checks < CHECKS_PER_TIMEOUT {
             ready!(timer.get_or_insert_with(|| Box::pin(sleep(pause))).as_mut().poll(cx));
-            (timer, checks) = (None, checks.saturating_add(1));
+            timer = None;
+            checks = checks.saturating_add(1);
         }
         Poll::Ready(false)
     })
@@ -250,7 +256,8 @@ struct LocalExecutor(Tasks, Account);
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for LocalExecutor {
     fn execute(&self, stream: F) {
         // Boxed: each future around it would reserve space for a copy.
-        let (mut stream, account) = (Box::pin(stream), self.1.clone());
+        let mut stream = Box::pin(stream);
+        let account = self.1.clone();
         let task = async move {
             if !send_with_timeout(stream.as_mut()).await {
                 // gRPC's clients retry after a lost connection, but not after a reset stream.

@@ -135,8 +135,10 @@ impl Server {
         metrics: Arc<Metrics>,
         tasks: Tasks,
     ) -> Self {
-        let (draining, peer_disconnects) = (Arc::default(), Arc::new(watch::Sender::new(0)));
-        let (open, threads) = (Arc::default(), Threads::default());
+        let draining = Arc::default();
+        let peer_disconnects = Arc::new(watch::Sender::new(0));
+        let open = Arc::default();
+        let threads = Threads::default();
         Self {
             routes,
             limits,
@@ -158,7 +160,8 @@ impl Server {
     /// Serves clients on these threads, and speaks TLS if the policy has keys.
     #[must_use]
     pub fn with_threads_and_auth(self, threads: Threads, auth: &AuthPolicy) -> Self {
-        let (keyring, requires_auth) = (auth.keyring().cloned(), auth.requires_auth());
+        let keyring = auth.keyring().cloned();
+        let requires_auth = auth.requires_auth();
         Self { threads, keyring, requires_auth, ..self }
     }
 
@@ -284,7 +287,8 @@ impl Server {
         let refused = permit.as_ref().err().copied();
         state.in_flight.fetch_add(1, Ordering::Relaxed);
         state.progress.on_request_head();
-        let (connection, clock) = (state.clone(), self.clock.clone());
+        let connection = state.clone();
+        let clock = self.clock.clone();
         let busy_guard = OnDrop::new(move || {
             let _permit = permit;
             let now = whole_ms(clock.monotonic());
@@ -309,7 +313,8 @@ impl Server {
             None => self.routes.borrow().serve(request),
             Some(exhausted) => Box::pin(ready(overloaded_response(&request, exhausted))),
         };
-        let (state, draining) = (state.clone(), self.draining.clone());
+        let state = state.clone();
+        let draining = self.draining.clone();
         pending.map(move |mut response| {
             if from_peer && response.status().is_success() {
                 state.is_peer.store(true, Ordering::Relaxed);

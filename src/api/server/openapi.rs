@@ -180,7 +180,8 @@ fn responses(endpoint: &Endpoint) -> Json {
         |(status, (mut description, content)): (u16, (Vec<String>, Map<String, Json>))| {
             // Several media types may have the same schema.
             description.dedup();
-            let (description, headers) = (description.join("; "), headers(endpoint, status));
+            let description = description.join("; ");
+            let headers = headers(endpoint, status);
             let response =
                 json!({"description": description, "headers": headers, "content": content});
             (status.to_string(), response)

@@ -145,7 +145,8 @@ mod tests {
 
     #[test]
     fn missing_or_ambiguous_host_or_origin_is_refused() {
-        let (host, ours) = (("host", "a:1"), ("origin", "http://a:1"));
+        let host = ("host", "a:1");
+        let ours = ("origin", "http://a:1");
         assert!(!is_refused("POST", &[host, ours]));
         assert!(is_refused("POST", &[ours]));
         assert!(is_refused("POST", &[host, host, ours]));

@@ -78,7 +78,8 @@ impl Routes {
     /// Serves a request.
     pub fn serve(&self, mut request: Request) -> BoxFuture<'static, Response> {
         etcd::rewrite_beta_path(&mut request);
-        let (router, unreachable) = (self.router.clone(), |never: Infallible| match never {});
+        let router = self.router.clone();
+        let unreachable = |never: Infallible| match never {};
         match self.app.as_ref().and_then(|app| origin::allow_member_origin(app, &mut request)) {
             Some(cors) => Box::pin(cors.layer(router).oneshot(request).unwrap_or_else(unreachable)),
             None => Box::pin(router.oneshot(request).unwrap_or_else(unreachable)),

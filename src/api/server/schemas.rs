@@ -44,7 +44,8 @@ pub(super) fn all() -> Map<String, Json> {
     let settings = SchemaSettings::draft2020_12().for_serialize();
     let mut generator =
         settings.with(|it| it.definitions_path = "/components/schemas".into()).into_generator();
-    let (responses, etcd) = (responses(&mut generator), etcd::schemas(&mut generator));
+    let responses = responses(&mut generator);
+    let etcd = etcd::schemas(&mut generator);
     let written = [scalars(), keys(), txns(), responses, etcd];
     let written = written.into_iter().filter_map(|part| part.as_object().cloned()).flatten();
     written.chain(generator.take_definitions(true)).collect()
@@ -172,7 +173,8 @@ fn txns() -> Json {
         "ttl?": ref_to("Duration"),
     });
     let put = strict_object(with_keywords(key.clone(), put));
-    let (ttl, lease) = (ref_to("Duration"), ref_to("LeaseId"));
+    let ttl = ref_to("Duration");
+    let lease = ref_to("LeaseId");
     let amount = json!({"type": "integer", "minimum": i64::MIN, "maximum": i64::MAX, "default": 1});
     let limit = json!({"type": "integer", "minimum": 1, "maximum": 1000, "default": 1000});
     let condition = with_keywords(

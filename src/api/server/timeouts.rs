@@ -129,7 +129,8 @@ impl ConnectionProgress {
         let checks = self.head.load(Ordering::Relaxed);
         if checks < CHECKS_PER_TIMEOUT {
             // Another thread may have received the rest of the head meanwhile.
-            let (one_more, order) = (checks.saturating_add(1), Ordering::Relaxed);
+            let one_more = checks.saturating_add(1);
+            let order = Ordering::Relaxed;
             let _ = self.head.compare_exchange(checks, one_more, order, order);
         }
         checks == CHECKS_PER_TIMEOUT
@@ -415,7 +416,8 @@ mod tests {
         let socket = TcpStream::from_std(socket).unwrap();
         socket.readable().await.unwrap();
         let mut stream = TimeoutStream::new(socket, Arc::default(), Arc::new(Metrics::new()));
-        let (started, left) = (Instant::now(), DISCARD_IDLE_TIMEOUT / 5);
+        let started = Instant::now();
+        let left = DISCARD_IDLE_TIMEOUT / 5;
         stream.close_deadline = Some(started + left);
         stream.shutdown().await.unwrap();
         assert_eq!(started.elapsed(), left);

@@ -49,7 +49,8 @@ impl WriteBuffer {
 
 impl CoalescingWriter {
     pub(super) fn new(socket: Socket, input: Arc<UnreadInput>) -> Self {
-        let (rewriter, unsent) = (AuthorityRewriter::new(input), BytesMut::new());
+        let rewriter = AuthorityRewriter::new(input);
+        let unsent = BytesMut::new();
         Self(Arc::new(Mutex::new(WriteBuffer { socket, rewriter, unsent })))
     }
 

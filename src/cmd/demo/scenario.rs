@@ -34,14 +34,17 @@ pub(super) async fn run(cluster: &mut DemoCluster) -> Result<(), CliError> {
 }
 
 async fn start(cluster: &mut DemoCluster) -> Result<Heartbeat, CliError> {
-    let (dir, nodes) = (cluster.plan.dir.display(), &cluster.plan.nodes);
+    let dir = cluster.plan.dir.display();
+    let nodes = &cluster.plan.nodes;
     let port = nodes.first().map_or(0, |node| node.listen.port());
     let urls = nodes.iter().map(|node| node.url.as_str()).collect::<Vec<_>>().join("  ");
     print_heading("Three nodes start");
     print_command(&format!("bitacora up --data-dir {dir} --base-port {port} -- --enable-faults"));
     let (lead, elapsed) =
         cluster.wait_until("a leader of all three", cluster.started, agreed_leader).await?;
-    let (name, term, after) = (&lead.node, lead.term, format_duration(elapsed));
+    let name = &lead.node;
+    let term = lead.term;
+    let after = format_duration(elapsed);
     cluster.print_timestamped(&format!(
         "{name} leads in term {term}, {after} after the start: {urls}"
     ));
@@ -56,7 +59,8 @@ async fn write_via_follower(cluster: &mut DemoCluster, lead: &Heartbeat) -> Resu
         "{follower} is not the leader, but every node accepts every request:"
     ));
     let (receipt, elapsed) = put(cluster, &follower, "Ahab").await?;
-    let (durable_nodes, within) = (durable_nodes(&receipt)?, format_duration(elapsed));
+    let durable_nodes = durable_nodes(&receipt)?;
+    let within = format_duration(elapsed);
     let Receipt { quorum, voters, .. } = receipt;
     cluster.print_timestamped(&format!(
         "acknowledged in {within}: {durable_nodes} have it on disk, and {quorum} of {voters} nodes \
@@ -82,7 +86,8 @@ async fn partition_leader(cluster: &mut DemoCluster) -> Result<(Heartbeat, Heart
     let cut = fault::inject_request(json!({"kind": "disconnect", "for": PARTITION_DURATION}));
     cluster.send_and_print(name, &cut).await?;
     let (new, elapsed) = wait_for_new_leader(cluster, &old, Instant::now()).await?;
-    let (name, term) = (&new.node, new.term);
+    let name = &new.node;
+    let term = new.term;
     cluster
         .print_timestamped(&format!("the other nodes elected {name}, which leads in term {term}"));
     cluster.print_timestamped(&format!("this took {} from the cut", format_duration(elapsed)));
@@ -125,8 +130,9 @@ async fn write_to_majority(
 ) -> Result<u64, CliError> {
     cluster.start_step("The majority continues").await;
     let (receipt, elapsed) = put(cluster, &new.node, "Ishmael").await?;
-    let (durable_nodes, within, old) =
-        (durable_nodes(&receipt)?, format_duration(elapsed), &old.node);
+    let durable_nodes = durable_nodes(&receipt)?;
+    let within = format_duration(elapsed);
+    let old = &old.node;
     if durable_nodes.contains(old) {
         return Err(expectation_failed("the write on disk on the other two nodes", &durable_nodes));
     }
@@ -167,12 +173,15 @@ async fn heal_partition(
 async fn kill_leader(cluster: &mut DemoCluster) -> Result<(), CliError> {
     cluster.start_step("The leader is killed").await;
     let killed = wait_for_leader(cluster).await?;
-    let (name, pid) = (&killed.node, killed.pid);
+    let name = &killed.node;
+    let pid = killed.pid;
     print_command(&format!("kill -9 {pid}    # this request does the same:"));
     cluster.send_and_print(name, &fault::inject_request(json!({"kind": "crash"}))).await?;
     let since = Instant::now();
     let (next, elapsed) = wait_for_new_leader(cluster, &killed, since).await?;
-    let (new, term, after) = (&next.node, next.term, format_duration(elapsed));
+    let new = &next.node;
+    let term = next.term;
+    let after = format_duration(elapsed);
     cluster.print_timestamped(&format!("{new} leads in term {term}, {after} after the request"));
     cluster.record_timing(
         "from the request until another node leads; the leader died 100 ms after it",

@@ -123,7 +123,8 @@ impl LocalCluster {
     }
 
     fn startup_message(&self) -> String {
-        let (count, dir) = (self.plan.nodes.len(), self.plan.dir.display());
+        let count = self.plan.nodes.len();
+        let dir = self.plan.dir.display();
         let verb = if self.plan.resumes { "resuming" } else { "starting" };
         let nodes = if count == 1 { "node" } else { "nodes" };
         format!(
@@ -189,7 +190,9 @@ fn hints(plan: &ClusterPlan, leader: Option<&Heartbeat>) -> String {
     let urls: Vec<&str> = plan.nodes.iter().map(|node| node.url.as_str()).collect();
     let one = urls.first().copied().unwrap_or_default();
     let other = urls.last().copied().unwrap_or_default();
-    let (running, all, dir) = (urls.join("  "), plan.addresses(), plan.dir.display());
+    let running = urls.join("  ");
+    let all = plan.addresses();
+    let dir = plan.dir.display();
     let kill = match leader {
         Some(Heartbeat { node, pid, .. }) => {
             let then = " (`up` restarts it after 3 s)";

@@ -77,8 +77,9 @@ impl NodeView {
                     next.catching_up_to = Some(newest_commit);
                 }
                 next.catching_up_to = next.catching_up_to.filter(|target| applied < *target);
-                (next.liveness, next.has_exited, next.unresponsive_rounds) =
-                    (Liveness::Up, false, 0);
+                next.liveness = Liveness::Up;
+                next.has_exited = false;
+                next.unresponsive_rounds = 0;
                 next.last = (**heartbeat).clone();
             }
             ProbeResult::TimedOut => {
@@ -296,7 +297,8 @@ fn pid(heartbeat: &Heartbeat) -> String {
 /// do not count as ended.
 fn fault_events(before: &NodeView, after: &NodeView) -> Vec<String> {
     let faults = |view: &NodeView| view.last.faults.clone().unwrap_or_default();
-    let (previous, current) = (faults(before), faults(after));
+    let previous = faults(before);
+    let current = faults(after);
     let has = |list: &[Fault], kind: &str| list.iter().any(|one| one.kind == kind);
     let name = &after.name;
     let cleared = previous.iter().filter(|one| !has(&current, &one.kind));

@@ -246,7 +246,8 @@ mod tests {
 
     #[test]
     fn a_cluster_secret_is_refused_with_the_command_to_use_instead() {
-        let (dir, secret) = (tempfile::tempdir().unwrap(), "--cluster-secret-file=s".to_owned());
+        let dir = tempfile::tempdir().unwrap();
+        let secret = "--cluster-secret-file=s".to_owned();
         let result =
             ClusterPlan::load_or_create(dir.path(), TopologyOptions::default(), vec![secret]);
         assert!(matches!(result, Err(CliError::Usage(why)) if why.contains("bitacora serve")));

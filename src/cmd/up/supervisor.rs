@@ -113,7 +113,8 @@ impl Supervisor {
             let quarantine_count = quarantine::dir_names(&SystemDisk, &data_dir).len();
             let process =
                 ProcessState::RunningProcess(spawn(&supervisor.binary, &arguments, &log)?);
-            let (name, url) = (planned.name.clone(), planned.url.clone());
+            let name = planned.name.clone();
+            let url = planned.url.clone();
             let restart_policy = RestartPolicy::default();
             let node = SupervisedNode {
                 name,

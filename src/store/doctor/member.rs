@@ -337,7 +337,8 @@ fn lagging(member_report: &MemberReport, report: &Report) -> CheckResult {
                 "check again in a few seconds: the number of entries should fall",
             ),
         };
-    let (entries, seconds) = (status.lag_entries, status.lag.as_secs());
+    let entries = status.lag_entries;
+    let seconds = status.lag.as_secs();
     let what = format!("the node is {entries} entries and {seconds} s behind; {cause}");
     Some(Warning.finding("lagging", what, next))
 }
@@ -390,7 +391,8 @@ fn low_disk_space(_: &MemberReport, report: &Report) -> CheckResult {
 }
 
 fn memory_high(_: &MemberReport, report: &Report) -> CheckResult {
-    let (used, max) = (report.memory_used_bytes?, report.memory_max_bytes);
+    let used = report.memory_used_bytes?;
+    let max = report.memory_max_bytes;
     let severity = match used.checked_div(max / 100)? {
         ..HIGH_PERCENT => return None,
         HIGH_PERCENT..REFUSAL_PERCENT => Warning,

@@ -19,7 +19,8 @@ pub(super) fn body_limit_mismatch(input: &DiagnosisInput<'_>) -> Option<Finding>
         reported_options(input).min_by_key(|(_, options)| options.body_max_bytes)?;
     let (large, most) =
         reported_options(input).max_by_key(|(_, options)| options.body_max_bytes)?;
-    let (least, most) = (least.body_max_bytes, most.body_max_bytes);
+    let least = least.body_max_bytes;
+    let most = most.body_max_bytes;
     (least != most).then(|| {
         Severity::Warning.finding(
             "body_limit_mismatch",
@@ -56,7 +57,8 @@ pub(super) fn timing_mismatch(input: &DiagnosisInput<'_>) -> Option<Finding> {
         reported_options(input).max_by_key(|(_, options)| options.heartbeat_interval_ms)?;
     let (hasty, timeout) =
         reported_options(input).min_by_key(|(_, options)| options.election_timeout_min_ms)?;
-    let (heartbeat, timeout) = (heartbeat.heartbeat_interval_ms, timeout.election_timeout_min_ms);
+    let heartbeat = heartbeat.heartbeat_interval_ms;
+    let timeout = timeout.election_timeout_min_ms;
     // `config` has the same rule for a single node.
     (heartbeat.saturating_mul(2) >= timeout).then(|| {
         Severity::Warning.finding(

@@ -90,7 +90,8 @@ fn hours_or_days(ms: u64) -> String {
 
 /// Certificates of a node expire soon, or have expired.
 pub(super) fn expiring_certificates(_: &MemberReport, report: &Report) -> Option<Finding> {
-    let (security, now_ms) = (report.security.as_ref()?, report.clock_unix_ms?);
+    let security = report.security.as_ref()?;
+    let now_ms = report.clock_unix_ms?;
     let describe = |(name, at_ms): (&str, Option<u64>)| match at_ms?.checked_sub(now_ms) {
         None => Some(format!("{name} has expired")),
         Some(CERTIFICATE_WARNING_MS..) => None,
@@ -239,7 +240,8 @@ mod tests {
                 }),
                 ..Report::default()
             };
-            let (node, name) = (RaftId::new(id), name.parse().unwrap());
+            let node = RaftId::new(id);
+            let name = name.parse().unwrap();
             MemberReport {
                 member: Arc::new(Member {
                     node,

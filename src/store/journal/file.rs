@@ -150,7 +150,8 @@ fn repair(file: &dyn DiskFile) -> io::Result<(u64, Index)> {
     let length = file.len()?;
     let synced = length.saturating_sub(UNSYNCED_MAX_BYTES);
     let (start, tail) = read_tail(file, synced, length)?;
-    let (mut end, mut next) = (start, Index::default());
+    let mut end = start;
+    let mut next = Index::default();
     let mut line_end = start;
     for line in tail.split_inclusive(|byte| *byte == b'\n') {
         line_end = line_end.saturating_add(line.len() as u64);
@@ -243,7 +244,8 @@ mod tests {
     #[test]
     fn a_line_that_a_power_loss_has_garbled_with_text_is_written_again() {
         let record = line(2, 1);
-        let (head, tail) = (&record[..record.len() - 4], &record[4..]);
+        let head = &record[..record.len() - 4];
+        let tail = &record[4..];
         for torn in [[b"x7!k", tail], [b"x\n!k", tail], [head, b"x7!\n"]] {
             let disk = MemDisk::new();
             drop(open(&disk, "a", "c").unwrap());
@@ -259,7 +261,8 @@ mod tests {
         use std::os::unix::fs::{PermissionsExt, symlink};
 
         let dir = tempfile::tempdir().unwrap();
-        let (file, link) = (dir.path().join("file"), dir.path().join("link"));
+        let file = dir.path().join("file");
+        let link = dir.path().join("link");
         let owner = Owner { node: "a".to_owned(), cluster: "c".to_owned() };
         let open = |path| JournalFile::open(&disk::SystemDisk, path, &owner).map(drop);
         open(&file).unwrap();

@@ -48,7 +48,8 @@ impl Store {
 }
 
 async fn run_journal(store: Store, mut journal: Journal, tasks: Tasks) -> Result<(), TaskFailure> {
-    let (mut applied, stop) = (store.watch_applied(), tasks.stop_token());
+    let mut applied = store.watch_applied();
+    let stop = tasks.stop_token();
     loop {
         let is_last_round = stop.is_requested();
         applied.mark_unchanged();
@@ -82,7 +83,8 @@ impl Journal {
     /// Writes what `view` has and the file lacks, and logs the start and the end of a failure.
     /// Blocks.
     fn update(mut self, view: &StateView) -> Self {
-        let (result, file) = (self.catch_up(view), self.path.display());
+        let result = self.catch_up(view);
+        let file = self.path.display();
         match (&result, self.has_failed) {
             (Err(error), false) => tracing::warn!(
                 event = "journal_failed",

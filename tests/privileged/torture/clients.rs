@@ -128,7 +128,8 @@ impl Clients {
     /// Stops the clients. Returns all operations, and the responses that break the contract.
     pub fn finish(&mut self) -> (Vec<Operation>, Vec<String>) {
         self.shared.stop.store(true, Ordering::Relaxed);
-        let (mut all, mut violations) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut violations = Vec::new();
         for client in self.threads.drain(..) {
             match client.join() {
                 Ok(mut operations) => all.append(&mut operations),
@@ -241,9 +242,11 @@ impl Client {
     /// Sends one request to a node and records the outcome.
     pub fn execute(&mut self, node: usize, action: Action) -> Outcome {
         let request = request(&action, SERVER_TIMEOUT).timeout(CLIENT_TIMEOUT);
-        let (called, call_ns) = (Instant::now(), now_ns());
+        let called = Instant::now();
+        let call_ns = now_ns();
         let response = self.exchange(node, &request);
-        let (at, return_ns) = (Instant::now(), now_ns());
+        let at = Instant::now();
+        let return_ns = now_ns();
         let outcome = match (response, &action) {
             (Ok(response), _) => self.record_response(&action, &response),
             (Err(_), Action::Get { .. }) => Outcome::Unknown,
@@ -256,7 +259,8 @@ impl Client {
                 && !matches!(&action, Action::Change(Change::Delete { .. }));
             self.shared.served.lock().unwrap().push(Served { is_change, called, at });
         }
-        let (client, name) = (self.number as u64, Some(self.shared.nodes[node].0.clone()));
+        let client = self.number as u64;
+        let name = Some(self.shared.nodes[node].0.clone());
         let result = outcome.clone();
         self.operations.push(Operation { client, node: name, call_ns, return_ns, action, outcome });
         result

@@ -83,7 +83,8 @@ impl Run {
     fn send_final_requests(&mut self) {
         let mut client = self.clients.manual_client();
         for node in 0..3 {
-            let (key, value) = (format!("last/{node}"), client.fresh_value());
+            let key = format!("last/{node}");
+            let value = client.fresh_value();
             let change = Change::Put { key: key.clone(), value, condition: Condition::None };
             let written = client.execute(node, Action::Change(change));
             assert!(matches!(written, Outcome::Changed { .. }), "the last write: {written:?}");
@@ -130,10 +131,8 @@ impl Run {
                 let median = median(&mut times).as_secs_f64();
                 format!("{median:>6.2}  {:>6.2}", times.last().unwrap().as_secs_f64())
             };
-            let (next_ack, recovered) = (
-                figures(|recoveries| recoveries.next_ack),
-                figures(|recoveries| recoveries.recovered),
-            );
+            let next_ack = figures(|recoveries| recoveries.next_ack);
+            let recovered = figures(|recoveries| recoveries.recovered);
             eprintln!("{kind:<25} {:>5}   {next_ack}    {recovered}", recoveries.len());
         }
         let reasons = self.clients.shared.reasons();

@@ -94,14 +94,13 @@ pub(crate) async fn connect(
         opened.push((connection, uri));
     }
     let shared = opened.into_iter().cycle().take(clients as usize);
-    Ok(shared
-        .map(|(connection, uri)| Etcd { connection, uri, request: request.clone() })
-        .collect())
+    Ok(shared.map(|(connection, uri)| Etcd { connection, uri, request: request.clone() }).collect())
 }
 
 impl Client for Etcd {
     async fn ask(&mut self, key: &str) -> Result<()> {
-        let (name, value) = (Bytes::copy_from_slice(key.as_bytes()), self.request.value_of(key));
+        let name = Bytes::copy_from_slice(key.as_bytes());
+        let value = self.request.value_of(key);
         if self.request.operation != Operation::Get {
             self.call(&PutRequest { key: name, value }).await?;
             return Ok(());

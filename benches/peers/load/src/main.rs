@@ -127,7 +127,8 @@ fn start(arguments: Arguments) -> Result<()> {
 }
 
 async fn run(arguments: Arguments) -> Result<()> {
-    let (address, clients) = (arguments.address, arguments.clients);
+    let address = arguments.address;
+    let clients = arguments.clients;
     let addresses = [vec![address], arguments.others].concat();
     let request = Request {
         operation: arguments.operation,
@@ -147,7 +148,8 @@ async fn run(arguments: Arguments) -> Result<()> {
         (System::Floor, _) => return floor::serve(address, request.value).await,
         (System::Etcd, Operation::Watch) => {
             let writer = etcd::connect(&addresses, 1, 1, &request).await?.pop();
-            let watchers = etcd::connect(&addresses, clients, arguments.connections, &request).await?;
+            let watchers =
+                etcd::connect(&addresses, clients, arguments.connections, &request).await?;
             measure(vec![etcd::watch(writer.context("no writer")?, watchers).await?], plan).await?
         }
         (_, Operation::Watch) => bail!("only the protocol of etcd has watches here"),

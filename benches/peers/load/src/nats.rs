@@ -38,7 +38,8 @@ pub(crate) async fn connect(
 
 impl Client for Nats {
     async fn ask(&mut self, key: &str) -> Result<()> {
-        let (inbox, to_send) = (&self.inbox, &mut self.wire.to_send);
+        let inbox = &self.inbox;
+        let to_send = &mut self.wire.to_send;
         write!(to_send, "PUB $KV.{BUCKET}.{key} {inbox} {}\r\n", self.value.len())?;
         to_send.extend_from_slice(&self.value);
         to_send.extend_from_slice(b"\r\n");

@@ -50,7 +50,8 @@ fn cpu_s(pids: &[u32]) -> Result<f64> {
 /// User and system time. The process name before them is in parentheses and can contain spaces.
 fn ticks(stat: &str) -> Option<u32> {
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
-    let (user, system) = (fields.next()?, fields.next()?);
+    let user = fields.next()?;
+    let system = fields.next()?;
     Some(user.parse::<u32>().ok()? + system.parse::<u32>().ok()?)
 }
 

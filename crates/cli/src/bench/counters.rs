@@ -88,7 +88,8 @@ impl Counters {
     /// The progress of the last second, in one line.
     pub fn take_progress_line(&mut self, elapsed: Duration) -> String {
         let times = std::mem::take(&mut self.interval_latencies);
-        let (seconds, count) = (elapsed.as_secs(), times.0.len());
+        let seconds = elapsed.as_secs();
+        let count = times.0.len();
         let [p50, p99, max] = [0.5, 0.99, 1.0].map(|quantile| times.quantile_ms(quantile));
         let errors = std::mem::take(&mut self.interval_errors);
         format!(

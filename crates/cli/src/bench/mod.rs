@@ -110,7 +110,8 @@ pub async fn measure(args: &BenchArgs, progress: impl Fn(&str)) -> Result<Report
     }
     let pace = Arc::new(Pacer::new(args));
     pace.spawn_scheduler();
-    let (random, counters) = (Random::from_system(), Mutex::default());
+    let random = Random::from_system();
+    let counters = Mutex::default();
     let shared =
         Arc::new(BenchContext { workload: load, pacer: pace, router: route, random, counters });
     let mut clients = JoinSet::new();
@@ -149,7 +150,8 @@ async fn monitor_clients(
     let BenchContext { pacer: pace, router: route, .. } = shared;
     let mut ticks = tokio::time::interval_at(pace.start + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
     let mut stop = pin!(wait_for_stop_signal().fuse());
-    let (mut before, mut after) = (None, None);
+    let mut before = None;
+    let mut after = None;
     loop {
         // All branches are cancel-safe.
         tokio::select! {

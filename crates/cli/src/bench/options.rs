@@ -108,7 +108,9 @@ impl BenchArgs {
             Op::Mixed => format!(" ({} % reads)", self.reads),
             Op::Put | Op::Get => String::new(),
         };
-        let (op, clients, size) = (self.op.as_str(), self.clients, self.value_size);
+        let op = self.op.as_str();
+        let clients = self.clients;
+        let size = self.value_size;
         format!("{op}{many}, {clients} clients, {size} bytes")
     }
 

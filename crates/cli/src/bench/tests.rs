@@ -122,7 +122,8 @@ async fn mixed_reads_and_writes_are_reported_separately() {
     let stalls = MockNode { delay: 5 * MS, ..MockNode::default() };
     let (report, _) = run(stalls, "--op mixed --reads 50 --clients 4 --keys 20").await;
     assert!(report.errors.is_empty(), "{report:?}");
-    let (reads, writes) = (report.by_op["get"], report.by_op["put"]);
+    let reads = report.by_op["get"];
+    let writes = report.by_op["put"];
     assert_eq!(reads.ops + writes.ops, report.all.ops);
     assert!(latency(&reads).p50 < latency(&writes).p50, "{report:?}");
     assert!(latency(&writes).p50 >= 5.0, "{report:?}");

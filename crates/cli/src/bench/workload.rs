@@ -34,7 +34,8 @@ pub struct RequestSpec {
 impl Workload {
     /// Checks the options.
     pub fn new(args: &BenchArgs) -> Result<Self, CliError> {
-        let (each, keys) = (args.keys_per_request(), args.keys);
+        let each = args.keys_per_request();
+        let keys = args.keys;
         if u64::from(each) > keys {
             return Err(CliError::Usage(format!(
                 "each request sets {each} different keys, but there are only {keys}: raise --keys"
@@ -162,7 +163,8 @@ mod tests {
 
     #[test]
     fn mixed_workload_honors_read_percentage() {
-        let (mixed, random) = (load(Op::Mixed, "--reads 90"), Random::from_seed(7));
+        let mixed = load(Op::Mixed, "--reads 90");
+        let random = Random::from_seed(7);
         let reads = (0..10_000).filter(|_| !mixed.random_spec(&random).is_write).count();
         assert!((8_800..9_200).contains(&reads), "{reads}");
     }

@@ -69,7 +69,8 @@ fn check_stop(cluster: &Cluster, name: Option<&str>) -> Verdict {
     };
     let others = voters(cluster).filter(counts).filter(|it| Some(it.name.as_str()) != name).count();
     let left = others.saturating_sub(name.is_none().into());
-    let (all, node) = (voters(cluster).count(), name.unwrap_or("one node"));
+    let all = voters(cluster).count();
+    let node = name.unwrap_or("one node");
     let quorum = all / 2 + 1;
     let reason = format!("without {node}, {left} of {all} voters work, and a majority is {quorum}");
     if left >= quorum { Ok(reason) } else { Err(reason) }
@@ -121,7 +122,9 @@ mod tests {
 
     #[test]
     fn a_node_may_stop_if_a_majority_remains_also_while_the_store_is_full() {
-        let (up, full, down) = ((true, true), (true, false), (false, false));
+        let up = (true, true);
+        let full = (true, false);
+        let down = (false, false);
         let may_stop = |cluster: Cluster| {
             [None, Some("n0"), Some("n2"), Some("n9")].map(|it| check_stop(&cluster, it).is_ok())
         };

@@ -18,8 +18,8 @@ pub(crate) fn format_record(record: &Record, has_diff: bool) -> String {
     let keys = list(&record.keys, omitted, format_key);
     let parts = [format_outcome(record), format_action(record), keys, changes];
     let what: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
-    let (time, author) =
-        (output::format_utc(record.time_ms), escape_and_truncate(&record.author, 80));
+    let time = output::format_utc(record.time_ms);
+    let author = escape_and_truncate(&record.author, 80);
     let mut line = format!("{:>8}  {time}  {author:<16}  ", record.index);
     let other_keys = record.other_keys.map(|count| match count {
         1 => "(with 1 other key)".to_owned(),

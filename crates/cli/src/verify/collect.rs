@@ -29,7 +29,8 @@ pub(super) async fn write_barrier(run: &VerifyRun<'_>) -> Result<u64, CliError> 
     loop {
         for node in &run.nodes.0 {
             let key = format!("{}served", run.prefix);
-            let (value, condition) = (run.unique_value(), Condition::None);
+            let value = run.unique_value();
+            let condition = Condition::None;
             let put = Action::Change(Change::Put { key, value, condition });
             if let Outcome::Changed { index, .. } =
                 run.send_and_record(run.args.clients, node, put).await?

@@ -79,7 +79,8 @@ async fn inject_one(
 ) -> Result<(), String> {
     let target = target(run, round).await;
     let (node, before) = target.ok_or("there was no leader when a fault was to begin")?;
-    let (name, kind_name) = (&node.name, kind.as_str());
+    let name = &node.name;
+    let kind_name = kind.as_str();
     let fault = json!({"kind": kind_name, "for": format!("{}ms", duration.as_millis())});
     let reply = run.client.send_once(&node.url, &inject_request(fault)).await;
     let status = reply.map(|reply| reply.status);

@@ -103,7 +103,9 @@ async fn verify_cluster(args: &VerifyArgs) -> Result<Report, CliError> {
     let nodes = Nodes::discover(&client).await?;
     let run = VerifyRun::new(&client, &nodes, args, prefix);
     faults::check_faults_possible(&run).await?;
-    let (seconds, names, prefix) = (args.duration.as_secs(), nodes.names(), &run.prefix);
+    let seconds = args.duration.as_secs();
+    let names = nodes.names();
+    let prefix = &run.prefix;
     output::print_stderr(&format!(
         "{seconds} s of traffic to {names}, with keys that begin with {prefix}"
     ));

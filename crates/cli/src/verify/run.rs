@@ -116,7 +116,9 @@ impl<'a> VerifyRun<'a> {
         let outcome = requests::classify_response(&action, &reply);
         let outcome =
             outcome.map_err(|why| Error::InvalidResponse { url: node.url.clone(), reason: why })?;
-        let (client, name, result) = (client.into(), Some(node.name.clone()), outcome.clone());
+        let client = client.into();
+        let name = Some(node.name.clone());
+        let result = outcome.clone();
         let operation = Operation { client, node: name, call_ns, return_ns, action, outcome };
         self.history.borrow_mut().operations.push(operation);
         Ok(result)

@@ -76,7 +76,8 @@ fn print_progress(run: &VerifyRun<'_>) {
     };
     let acknowledged = count(|outcome| matches!(outcome, Outcome::Changed { .. }));
     let unknown = count(|outcome| *outcome == Outcome::Unknown);
-    let (seconds, requests) = (run.start.elapsed().as_secs(), history.operations.len());
+    let seconds = run.start.elapsed().as_secs();
+    let requests = history.operations.len();
     output::print_stderr(&format!(
         "{seconds} s: {requests} requests, {acknowledged} writes acknowledged, {unknown} unknown"
     ));

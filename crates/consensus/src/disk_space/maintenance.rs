@@ -14,8 +14,10 @@ const COLLECT_MARGIN_TABLES: u64 = 8;
 
 impl DiskSpaceMonitor {
     pub(super) fn spawn_maintenance(&self) {
-        let (this, tasks) = (self.clone(), &self.raft.context().tasks);
-        let (stop, mut value_reads) = (tasks.stop_token(), 0);
+        let this = self.clone();
+        let tasks = &self.raft.context().tasks;
+        let stop = tasks.stop_token();
+        let mut value_reads = 0;
         tasks.spawn("storage-maintenance", OnError::StopNode, async move {
             while !stop.is_requested() {
                 let monitor = this.clone();
@@ -33,7 +35,8 @@ impl DiskSpaceMonitor {
 
     /// Blocks.
     fn maintain(&self, storage: &Storage) -> io::Result<bool> {
-        let (config, space) = (&self.raft.context().log, self.local_space());
+        let config = &self.raft.context().log;
+        let space = self.local_space();
         let used =
             self.raft.with_state(|state: &StateView| state.estimated_bytes() + state.dedup_bytes());
         storage.set_cache_bytes(
@@ -50,7 +53,8 @@ impl DiskSpaceMonitor {
     }
 
     fn update_metrics(&self, value_reads: &mut u64) {
-        let (usage, metrics) = (self.raft.storage().usage(), &self.raft.context().metrics.state);
+        let usage = self.raft.storage().usage();
+        let metrics = &self.raft.context().metrics.state;
         metrics.history_size.set(usage.history_bytes);
         metrics.history_full.set_bool(self.raft.with_state(StateView::is_history_full));
         metrics.damaged_tables.set(usage.damaged_tables);

@@ -149,7 +149,8 @@ impl DiskSpaceMonitor {
         bytes: u64,
     ) -> Result<(), Refusal> {
         let space = &self.space;
-        let (now, log) = (space.current(), self.raft.wal().preallocated_bytes());
+        let now = space.current();
+        let log = self.raft.wal().preallocated_bytes();
         let wanted = bytes.saturating_add(VOTE_RESERVE_BYTES.min(space.segment_size_bytes / 4));
         let has_writes = || entries.iter().any(|entry| is_write(entry) && !raises_cutoff(entry));
         let shortage = space.shortage_for_entry(bytes);
@@ -192,7 +193,9 @@ impl DiskSpaceMonitor {
         let this = self.clone();
         let stop = self.raft.context().tasks.stop_token();
         let task = async move {
-            let (mut snapshot, mut covered, mut purged) = (None, None, None);
+            let mut snapshot = None;
+            let mut covered = None;
+            let mut purged = None;
             while !stop.is_requested() {
                 let (before, now) = this.poll_local_disk().await;
                 if before.level != now.level {
@@ -218,10 +221,8 @@ impl DiskSpaceMonitor {
     }
 
     async fn poll_local_disk(&self) -> (DiskSpace, DiskSpace) {
-        let (space, reserve) = (
-            self.space.clone(),
-            self.raft.with_state(|state| self.raft.storage().reserve_bytes(state)),
-        );
+        let space = self.space.clone();
+        let reserve = self.raft.with_state(|state| self.raft.storage().reserve_bytes(state));
         let metrics = self.raft.context().metrics.clone();
         let wal = self.raft.wal().clone();
         let poll = move || space.poll(reserve, &metrics, &wal);
@@ -328,7 +329,8 @@ impl DiskSpaceMonitor {
 
     /// Recomputes the write capacity from the space on all disks.
     fn update_write_capacity(&self) {
-        let (status, me) = (self.raft.status(), self.raft.context().me.node);
+        let status = self.raft.status();
+        let me = self.raft.context().me.node;
         let own = self.local_space();
         let mut short = Vec::new();
         for voter in status.members.iter().filter(|member| member.is_voter) {
@@ -388,7 +390,8 @@ fn log_quorum_capacity(now: &WriteCapacity) {
 }
 
 fn log_level_change(before: DiskSpace, now: DiskSpace) {
-    let (free_bytes, reserve_bytes) = (now.free, now.reserve);
+    let free_bytes = now.free;
+    let reserve_bytes = now.reserve;
     match (before.level, now.level) {
         (_, SpaceLevel::Enough) => tracing::info!(
             event = "disk_space_recovered",

@@ -75,8 +75,8 @@ impl SpaceTracker {
         health: DiskHealth,
     ) -> Self {
         let latest = DiskSpace { level: SpaceLevel::Enough, free: u64::MAX, reserve: 0, enough: 0 };
-        let (reserve_min_bytes, segment_size_bytes) =
-            (log.disk_reserve_bytes, log.segment_size_bytes);
+        let reserve_min_bytes = log.disk_reserve_bytes;
+        let segment_size_bytes = log.segment_size_bytes;
         Self {
             disk,
             dir,
@@ -248,7 +248,8 @@ mod tests {
 
     #[test]
     fn near_the_reserve_a_large_write_is_repaid_before_the_next_one() {
-        let (disk, log) = (Arc::new(MemDisk::new()), LogConfig::default());
+        let disk = Arc::new(MemDisk::new());
+        let log = LogConfig::default();
         let space = SpaceTracker::new(disk, PathBuf::new(), &log, DiskHealth::default());
         let admitted_after_check = |spare_mib: u64| {
             space.replace_write_capacity(space.write_capacity(), spare_mib << 20);

@@ -147,7 +147,8 @@ mod tests {
         at: Duration,
         bytes: u64,
     ) {
-        let (first, last) = (Index::new(*entries.start()), Index::new(*entries.end()));
+        let first = Index::new(*entries.start());
+        let last = Index::new(*entries.end());
         appended.record_append(first, last, at, bytes);
     }
 

@@ -20,7 +20,8 @@ impl CatchUpEstimator {
         let (phase, left) = left?;
         let start = start.filter(|(earlier, _, total)| *earlier == phase && *total > left);
         let (_, started, total) = *self.0.insert(start.unwrap_or((phase, now, left)));
-        let (done, elapsed_ms) = (total - left, whole_ms(now.saturating_sub(started)));
+        let done = total - left;
+        let elapsed_ms = whole_ms(now.saturating_sub(started));
         Some(CatchUp {
             phase,
             percent: done.saturating_mul(100).checked_div(total).unwrap_or_default(),

@@ -64,7 +64,9 @@ impl Link {
         if report.progress != self.report.progress {
             self.progressed_at = now;
         }
-        (self.report, self.requested_at, self.reported_at) = (report, requested_at, now);
+        self.report = report;
+        self.requested_at = requested_at;
+        self.reported_at = now;
     }
 
     /// Whether the follower reports no progress, or nothing at all.
@@ -77,7 +79,9 @@ impl Link {
     }
 
     pub(crate) fn record_delivery(&mut self) {
-        (self.backoff_steps, self.failing_since, self.is_blocked) = (0, None, false);
+        self.backoff_steps = 0;
+        self.failing_since = None;
+        self.is_blocked = false;
     }
 
     pub(crate) fn record_failure(&mut self, transfer: Transfer, now: Duration) {

@@ -148,8 +148,10 @@ impl AckTimeline {
 
 impl Default for ProgressTracker {
     fn default() -> Self {
-        let (appended, table) = (AppendHistory::default(), Mutex::default());
-        let (votes, links) = (VoteHistory::default(), Links::default());
+        let appended = AppendHistory::default();
+        let table = Mutex::default();
+        let votes = VoteHistory::default();
+        let links = Links::default();
         Self {
             appended,
             votes,
@@ -289,7 +291,9 @@ impl ProgressTracker {
         table.other_voters = Some(others);
         table.members.retain(|node, follower| {
             if !is_member(*node) {
-                (follower.acknowledged, follower.disk, follower.format) = (None, None, None);
+                follower.acknowledged = None;
+                follower.disk = None;
+                follower.format = None;
                 follower.clock = None;
             }
             // Receipts may still name a member that was just removed.
@@ -419,7 +423,9 @@ impl ProgressTracker {
     /// Clears the polled values: only a leader polls.
     pub(crate) fn clear_poll_results(&self) {
         for follower in self.table().members.values_mut() {
-            (follower.disk, follower.format, follower.clock) = (None, None, None);
+            follower.disk = None;
+            follower.format = None;
+            follower.clock = None;
             follower.last_format = None;
             follower.history_limits = None;
         }
@@ -493,7 +499,8 @@ impl SnapshotTransferGuard<'_> {
         let snapshot = table.members.get_mut(&self.1).and_then(|it| it.snapshot.as_mut());
         let Some(snapshot) = snapshot else { return false };
         let before = (snapshot.received, snapshot.decoded);
-        (snapshot.received, snapshot.decoded) = (received, decoded);
+        snapshot.received = received;
+        snapshot.decoded = decoded;
         (received, decoded) > before
     }
 }
@@ -602,7 +609,8 @@ mod tests {
 
     #[test]
     fn quorum_age_is_that_of_its_oldest_response() {
-        let (followers, term) = (ProgressTracker::default(), Term::new(1));
+        let followers = ProgressTracker::default();
+        let term = Term::new(1);
         let set_voters = |others: Vec<u64>| {
             followers.set_members(others.into_iter().map(RaftId::new).collect(), |_| true);
         };
@@ -630,7 +638,8 @@ mod tests {
     #[test]
     fn a_majority_has_an_entry_when_the_middle_voter_has_it() {
         let followers = ProgressTracker::default();
-        let (me, position) = (RaftId::new(1), at(1, 7));
+        let me = RaftId::new(1);
+        let position = at(1, 7);
         assert_eq!(followers.local_and_quorum_durable_at(me, position), (None, None));
         followers.set_members(vec![NODE, OTHER], |_| true);
         followers.record_durable(NODE, position, ms(0), ms(20));

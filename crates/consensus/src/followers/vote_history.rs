@@ -69,7 +69,8 @@ mod tests {
             requested_at: Duration::from_millis(at_ms),
             response: None,
         };
-        let (history, vote) = (VoteHistory::default(), record(2, false, 0));
+        let history = VoteHistory::default();
+        let vote = record(2, false, 0);
         history.record_request(vote.clone());
         (1..=100).for_each(|at_ms| history.record_request(record(3, true, at_ms)));
         history.record_response(&vote, true, Duration::from_millis(101));

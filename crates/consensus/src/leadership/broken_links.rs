@@ -25,10 +25,12 @@ const COOLDOWN: Duration = Duration::from_mins(1);
 
 impl Leadership {
     pub(crate) fn spawn_link_monitor(&self) {
-        let (this, tasks) = (self.clone(), &self.raft.context().tasks);
+        let this = self.clone();
+        let tasks = &self.raft.context().tasks;
         let stop = tasks.stop_token();
         tasks.spawn("leader-links", OnError::StopNode, async move {
-            let (mut abandoned_term, mut callable_at) = (None, Instant::now());
+            let mut abandoned_term = None;
+            let mut callable_at = Instant::now();
             while stop.sleep(POLL_INTERVAL).await {
                 let status = this.raft.status();
                 let leads = status.is_leader_with_quorum(this.raft.leader_lease())

@@ -104,7 +104,8 @@ impl Leadership {
             let is_confirmed = status.role != Role::Leader || status.is_leader_with_quorum(lease);
             status.leader.is_some_and(is_new) && is_confirmed
         };
-        let (mut round, mut length) = (Instant::now() + CAMPAIGN_DELAY, CAMPAIGN_SLOT);
+        let mut round = Instant::now() + CAMPAIGN_DELAY;
+        let mut length = CAMPAIGN_SLOT;
         loop {
             let next = round + length.saturating_mul(slot);
             if next >= deadline {

@@ -55,7 +55,8 @@ impl Leadership {
         let this = self.clone();
         let stop = self.raft.context().tasks.stop_token();
         let watch = async move {
-            let (mut slow, mut low_space) = (SlowDiskPolicy::default(), LowSpacePolicy::default());
+            let mut slow = SlowDiskPolicy::default();
+            let mut low_space = LowSpacePolicy::default();
             let threshold = this.raft.context().timing.slow_disk_threshold;
             while stop.sleep(POLL_INTERVAL).await {
                 let now = this.raft.now();
@@ -72,7 +73,8 @@ impl Leadership {
 
     /// `None` if this node does not lead.
     fn observe_disks(&self, now: Duration) -> Option<DiskObservations> {
-        let (status, me) = (self.raft.status(), self.raft.context().me.node);
+        let status = self.raft.status();
+        let me = self.raft.context().me.node;
         if status.role != Role::Leader {
             return None;
         }
@@ -144,8 +146,10 @@ impl Leadership {
     /// The members as this leader sees them. Members that responded to a message sent less than
     /// `recent` ago count as responsive now.
     pub fn member_statuses(&self, status: &Status, recent: Duration) -> Vec<MemberStatus> {
-        let (followers, me) = (self.raft.followers(), self.raft.context().me.node);
-        let (matched, now) = (self.raft.match_indexes(), self.raft.now());
+        let followers = self.raft.followers();
+        let me = self.raft.context().me.node;
+        let matched = self.raft.match_indexes();
+        let now = self.raft.now();
         let last = status.last.map_or(0, |last| last.next().get());
         let tenure = followers.time_as_leader(status.term, now);
         let member_status = |member: &Arc<Member>| {

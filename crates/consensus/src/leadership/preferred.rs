@@ -22,7 +22,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 impl Leadership {
     /// Makes this node the preferred leader.
     pub(crate) fn spawn_preferred_leader_task(&self) {
-        let (this, tasks) = (self.clone(), &self.raft.context().tasks);
+        let this = self.clone();
+        let tasks = &self.raft.context().tasks;
         let stop = tasks.stop_token();
         tasks.spawn("preferred-leader", OnError::StopNode, async move {
             // Cancel-safe: the leader finishes a transfer by itself.
@@ -37,21 +38,27 @@ impl Leadership {
     async fn reclaim_after_each_return(&self) {
         let lease = self.raft.leader_lease();
         // The last contact with a leader, or as a leader with a majority.
-        let (mut has_returned, mut contact) = (true, None::<Duration>);
+        let mut has_returned = true;
+        let mut contact = None::<Duration>;
         // Otherwise the pauses of this loop could look like an absence.
-        let (poll, retry) = (POLL_INTERVAL.min(lease / 5), RETRY_DELAY.min(lease / 2));
-        let (mut changes, mut last_term_led) = (self.raft.watch_leadership(), None);
+        let poll = POLL_INTERVAL.min(lease / 5);
+        let retry = RETRY_DELAY.min(lease / 2);
+        let mut changes = self.raft.watch_leadership();
+        let mut last_term_led = None;
         loop {
             // Both branches are cancel-safe. A poll alone could miss a short leadership.
             tokio::select! {
                 true = changes.next() => {}
                 () = tokio::time::sleep(poll) => {}
             }
-            let (status, before) = (self.raft.status(), contact);
+            let status = self.raft.status();
+            let before = contact;
             contact = self.raft.last_leader_contact();
             has_returned |= before.zip(contact).is_some_and(|(before, now)| now > before + lease);
             if status.role == Role::Leader && last_term_led != Some(status.term) {
-                (has_returned, contact, last_term_led) = (false, None, Some(status.term));
+                has_returned = false;
+                contact = None;
+                last_term_led = Some(status.term);
             }
             has_returned &=
                 !status.is_leader_with_quorum(lease) && !self.has_stepped_down_recently();
@@ -59,7 +66,8 @@ impl Leadership {
                 continue;
             };
             if self.request_leadership(leader).await {
-                (has_returned, contact) = (false, None);
+                has_returned = false;
+                contact = None;
             } else {
                 tokio::time::sleep(retry).await;
             }
@@ -76,7 +84,8 @@ impl Leadership {
     /// Whether the leader has tried to transfer leadership.
     async fn request_leadership(&self, leader: &Member) -> bool {
         let context = self.raft.context();
-        let (cluster_id, raft_id) = (context.me.cluster.to_string(), context.me.node.get());
+        let cluster_id = context.me.cluster.to_string();
+        let raft_id = context.me.node.get();
         let request = ControlRequest::TransferLeadership { cluster_id, raft_id };
         send_control_request(&*context.transport, &leader.url, &request)
             .await

@@ -90,7 +90,8 @@ impl Leadership {
         to: Option<RaftId>,
         deadline: Instant,
     ) -> Result<RaftId, TransferError> {
-        let (status, now) = (self.raft.status(), Instant::now());
+        let status = self.raft.status();
+        let now = Instant::now();
         if status.role == Role::Leader {
             let early = now + deadline.saturating_duration_since(now) / 4;
             self.raft.wait_for_inherited_leases(status.term, early).await;
@@ -113,7 +114,8 @@ impl Leadership {
             return Err(TransferError::InProgress);
         }
         // In a task of its own: if the caller is cancelled, the gate must still open again.
-        let (this, (sender, receiver)) = (self.clone(), tokio::sync::oneshot::channel());
+        let this = self.clone();
+        let (sender, receiver) = tokio::sync::oneshot::channel();
         self.raft.context().tasks.spawn("hand-over", bitacora_tasks::OnError::Log, async move {
             let done = this.run_transfer(&status, &successors, deadline).await;
             let result = if done.is_ok() { OkOrError::Ok } else { OkOrError::Error };
@@ -264,7 +266,8 @@ mod tests {
             let best = rank_successors(voters.iter().copied().cloned().collect(), ms(300));
             best.into_iter().map(RaftId::get).collect::<Vec<_>>()
         };
-        let (behind, caught_up) = (voter(2, 10, 1000), voter(3, 200, 0));
+        let behind = voter(2, 10, 1000);
+        let caught_up = voter(3, 200, 0);
         assert_eq!(rank_successors(&[&behind, &caught_up]), [3, 2]);
         let late = voter(4, 900, 0);
         assert_eq!(rank_successors(&[&late, &behind]), [2, 4]);

@@ -53,7 +53,8 @@ impl Cluster {
     /// Where this node is reached. A guessed address is used only if the address in the membership
     /// does not lead to this node.
     async fn effective_address(&self, reconciler: &mut Reconciler) -> MemberAddress {
-        let (advertised, identity) = (&self.inner.advertised, &self.inner.identity);
+        let advertised = &self.inner.advertised;
+        let identity = &self.inner.identity;
         // Until the first entries arrive, only the identity has the address.
         let first = identity.members.iter().find(|member| member.node == identity.node);
         let recorded =
@@ -103,7 +104,8 @@ impl Cluster {
     /// which it has seen members. A leader that knows no other member, or that has lost entries,
     /// does the same.
     pub(super) fn peer_urls(&self) -> BTreeSet<NodeUrl> {
-        let (status, identity) = (self.inner.raft.status(), &self.inner.identity);
+        let status = self.inner.raft.status();
+        let identity = &self.inner.identity;
         let members = status.members.iter().filter(|member| member.node != identity.node);
         let mut others: BTreeSet<_> = members.map(|member| member.url.clone()).collect();
         if status.role != Role::Leader || others.is_empty() || self.lost_entries().is_some() {
@@ -138,14 +140,16 @@ impl Cluster {
         };
         let mut urls = self.peer_urls();
         urls.append(&mut reconciler.gossiped_urls);
-        let (transport, request) = (&*self.inner.raft.context().transport, &request);
+        let transport = &*self.inner.raft.context().transport;
+        let request = &request;
         // All at the same time, so that a silent member does not delay the others.
         let mut pending: FuturesUnordered<_> = urls
             .iter()
             .map(|url| async move { (url, send_control_request(transport, url, request).await) })
             .collect();
         let mut found = BTreeMap::<RaftId, Vec<&NodeUrl>>::new();
-        let (mut confirmations, mut objections) = (0_usize, Vec::new());
+        let mut confirmations = 0_usize;
+        let mut objections = Vec::new();
         let mut silent = BTreeMap::new();
         while let Some((url, response)) = pending.next().await {
             let response = match response {
@@ -223,7 +227,8 @@ impl Cluster {
                 None => format!("{name} at {url}"),
             });
         let missing: Vec<_> = missing.collect();
-        let (all, majority) = (voters.len(), voters.len() / 2 + 1);
+        let all = voters.len();
+        let majority = voters.len() / 2 + 1;
         let responding = all.saturating_sub(missing.len());
         if let Some(objections) = objections.filter(|_| is_initialized && responding >= majority) {
             return self.set_leaderless_reason(&format!("{UNREACHABLE_HINT}. {objections}"));
@@ -453,7 +458,8 @@ impl Cluster {
         match self.propose_change(ChangeMembers::SetNodes(changed), &members, deadline).await {
             Ok(_) => {
                 for member in reported {
-                    let (name, url) = (member.name, member.url);
+                    let name = member.name;
+                    let url = member.url;
                     let client_url = member.client_url.map(|url| url.to_string());
                     tracing::info!(event = "moved", %name, %url, client_url, "a member has moved");
                 }

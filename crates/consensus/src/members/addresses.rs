@@ -23,7 +23,8 @@ impl AdvertisedAddresses {
     /// From the options.
     pub fn new(config: &NodeConfig, instance: InstanceId) -> Self {
         let others = configured_peer_urls(config);
-        let (url, client_url) = (config.advertise.clone(), config.advertise_client.clone());
+        let url = config.advertise.clone();
+        let client_url = config.advertise_client.clone();
         let address = MemberAddress { url, client_url };
         let join_urls = match &config.bootstrap {
             Bootstrap::Join(urls) => urls.clone(),

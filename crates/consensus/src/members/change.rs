@@ -108,7 +108,8 @@ impl Cluster {
             let plan = plan::plan(change, &statuses)?;
             let is_known = |member: &MemberStatus| member.liveness != Liveness::Suspect;
             let now = Instant::now();
-            let (is_allowed, has_waited) = (plan.objections.is_empty(), now >= contact_deadline);
+            let is_allowed = plan.objections.is_empty();
+            let has_waited = now >= contact_deadline;
             // A new leader hears from a member before it knows that the member is up to date.
             let is_final = if statuses.iter().all(is_known) {
                 is_allowed || has_waited

@@ -36,7 +36,8 @@ impl Cluster {
 
     /// Handles a control request. These have no envelope.
     pub(crate) async fn handle_control_request(&self, body: Bytes) -> Result<Bytes, Refusal> {
-        let (identity, base) = (&self.inner.identity, self.base_response());
+        let identity = &self.inner.identity;
+        let base = self.base_response();
         let cluster = identity.cluster.to_string();
         let request = control::decode_request(&body)?;
         if let Some(other) = request.required_cluster().filter(|id| *id != cluster) {
@@ -65,7 +66,8 @@ impl Cluster {
                 self.handle_transfer(RaftId::new(raft_id), base).await
             }
             ControlRequest::CheckMembership { raft_id, joined_at, address: at, .. } => {
-                let (node, joined_at) = (RaftId::new(raft_id), Index::new(joined_at));
+                let node = RaftId::new(raft_id);
+                let joined_at = Index::new(joined_at);
                 self.handle_membership_check(node, joined_at, at, base).await
             }
             ControlRequest::DiskSpace { cutoff, clock, .. } => {
@@ -133,7 +135,8 @@ impl Cluster {
             };
             let is_taken = |m: &&Arc<Member>| m.url == *url && m.name != *name;
             if let Some(other) = self.inner.raft.members().iter().find(is_taken) {
-                let (url, name) = (&other.url, &other.name);
+                let url = &other.url;
+                let name = &other.name;
                 let wait = Some(format!("{url} is the address of {name}; remove {name} first"));
                 return ControlResponse { retry_reason: wait, ..base };
             }
@@ -232,7 +235,9 @@ impl Cluster {
     pub(super) fn member_records(&self) -> Vec<MemberRecord> {
         let members = self.inner.raft.members();
         let records = members.iter().map(|member| {
-            let (node, name, url) = (member.node, member.name.clone(), member.url.clone());
+            let node = member.node;
+            let name = member.name.clone();
+            let url = member.url.clone();
             MemberRecord::from(&InitialMember { node, name, url })
         });
         records.collect()

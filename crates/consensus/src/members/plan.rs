@@ -226,7 +226,8 @@ impl ChangePlan {
         old: &NodeName,
         new: &NodeName,
     ) -> Result<Vec<MemberStatus>, MemberNotFound> {
-        let (going, coming) = (find_by_name(members, old)?, find_by_name(members, new)?);
+        let going = find_by_name(members, old)?;
+        let coming = find_by_name(members, new)?;
         let voter = going.iter().find(|member| member.is_voter);
         let learner = coming.iter().find(|member| !member.is_voter);
         let Some(voter) = voter else {
@@ -278,7 +279,8 @@ impl ChangePlan {
     }
 
     fn check_quorum(&mut self) {
-        let (before, after) = (self.before.clone(), self.after.clone());
+        let before = self.before.clone();
+        let after = self.after.clone();
         if before.active_voters < before.quorum {
             self.add_objection(
                 false,
@@ -308,15 +310,16 @@ impl ChangePlan {
             );
         }
         if after.failure_tolerance() < before.failure_tolerance() {
-            let (less, more) = (after.failure_tolerance(), before.failure_tolerance());
+            let less = after.failure_tolerance();
+            let more = before.failure_tolerance();
             self.notes.push(format!(
                 "afterwards {less} more voter failures can be tolerated, now {more}"
             ));
         }
         if after.voters.len() != before.voters.len() && after.voters.len().is_multiple_of(2) {
             let voters = after.voters.len();
-            let (fewer, tolerance) =
-                (voters.saturating_sub(1), voters.saturating_sub(after.quorum));
+            let fewer = voters.saturating_sub(1);
+            let tolerance = voters.saturating_sub(after.quorum);
             self.notes.push(format!(
                 "{voters} voters survive the loss of {tolerance}, the same as {fewer} voters: an \
                  odd number is better"
@@ -419,7 +422,8 @@ mod tests {
         assert_eq!((ready.after.voters.len(), ready.after.failure_tolerance()), (3, 1));
         let behind = [(Some(760 << 20), 0), (None, 0), (Some(100), 3)];
         for (bytes, seconds) in behind {
-            (statuses[3].lag_bytes, statuses[3].lag) = (bytes, Duration::from_secs(seconds));
+            statuses[3].lag_bytes = bytes;
+            statuses[3].lag = Duration::from_secs(seconds);
             assert!(!plan(&promote, &statuses).unwrap().is_allowed(false), "{bytes:?} {seconds}");
         }
         let again = plan(&MembershipChange::Promote { name: name("n2") }, &statuses).unwrap();

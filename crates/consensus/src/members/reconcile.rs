@@ -61,7 +61,8 @@ impl Reconciler {
 impl Cluster {
     /// Spawns the membership reconciliation task.
     pub(super) fn spawn_reconciler(&self) {
-        let (this, stop) = (self.clone(), self.inner.raft.context().tasks.stop_token());
+        let this = self.clone();
+        let stop = self.inner.raft.context().tasks.stop_token();
         let mut reconciler = Reconciler::new(self.inner.raft.now());
         let task = async move {
             while !stop.is_requested() {

@@ -106,8 +106,8 @@ impl Raft {
                     has.map(|(node, upto)| (RaftId::new(node), committed(upto))),
                 );
             }
-            let (members, me) =
-                (metrics.membership_config.membership(), self.inner.context.me.node);
+            let members = metrics.membership_config.membership();
+            let me = self.inner.context.me.node;
             let others = members.voter_ids().map(RaftId::new).filter(|node| *node != me);
             followers.set_members(others.collect(), |node| {
                 node == me || members.get_node(&node.get()).is_some()

@@ -42,7 +42,8 @@ pub struct WriteTimeline {
 impl Raft {
     /// This node's recent activity.
     pub fn activity(&self) -> Activity {
-        let (followers, term) = (&self.inner.followers, self.status().term);
+        let followers = &self.inner.followers;
+        let term = self.status().term;
         let writes = lock(&self.inner.recent_writes.0).clone();
         let membership = *self.metrics().membership_config.log_id();
         // The acknowledgements of earlier terms are soon forgotten, and other voters may have

@@ -121,7 +121,8 @@ fn put_vote(out: &mut BytesMut, vote: &Vote) {
 }
 
 fn get_vote(bytes: &mut Bytes) -> Result<Vote> {
-    let (term, voted_for) = (checked_term(bytes.try_get_u64_le()?)?, bytes.try_get_u64_le()?);
+    let term = checked_term(bytes.try_get_u64_le()?)?;
+    let voted_for = bytes.try_get_u64_le()?;
     let committed = get_flag(bytes, "a vote's committed flag")?;
     Ok(Vote { leader_id: LeaderId { term, voted_for }, committed })
 }

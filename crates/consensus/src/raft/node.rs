@@ -142,7 +142,8 @@ impl Raft {
 
     /// The phases of a write that was just applied. Also records them.
     fn record_phases(&self, position: Position, proposed_at: Duration) -> WritePhases {
-        let (followers, applied_at) = (&self.inner.followers, self.now());
+        let followers = &self.inner.followers;
+        let applied_at = self.now();
         let appended = followers.appended.appended_at(position.index);
         let (logged, replicated) =
             followers.local_and_quorum_durable_at(self.inner.context.me.node, position);
@@ -245,7 +246,8 @@ impl Raft {
     /// Time since this node's state was known to be up to date. `None`: not known.
     pub fn staleness(&self) -> Option<Duration> {
         let status = self.status();
-        let (applied, now) = (self.with_state(StateView::applied), self.now());
+        let applied = self.with_state(StateView::applied);
+        let now = self.now();
         // A leader, and one that has just stepped down, knows when a majority last followed it. A
         // new leader has all acknowledged entries in its log, but not yet in its state: the time
         // counts only after an entry of its own term is applied.
@@ -297,7 +299,8 @@ impl Raft {
         if predicate(&status) {
             return status;
         }
-        let (mut changes, mut left) = (self.watch_leadership(), pauses.iter());
+        let mut changes = self.watch_leadership();
+        let mut left = pauses.iter();
         loop {
             let status = self.status();
             if predicate(&status) || Instant::now() >= deadline {

@@ -97,7 +97,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn drain_returns_when_idle_or_at_the_deadline() {
-        let (gate, timeout) = (ProposalGate::default(), Duration::from_millis(100));
+        let gate = ProposalGate::default();
+        let timeout = Duration::from_millis(100);
         let started = Instant::now();
         gate.drain(started + timeout).await;
         assert_eq!(started.elapsed(), Duration::ZERO);

@@ -105,7 +105,8 @@ mod tests {
 
     #[tokio::test]
     async fn reads_share_a_round_only_if_they_arrive_before_it_starts() {
-        let (barriers, tasks) = (ReadBarriers::default(), Tasks::new());
+        let barriers = ReadBarriers::default();
+        let tasks = Tasks::new();
         let (started, mut rounds) = watch::channel(0);
         let join = || {
             let started = started.clone();
@@ -115,10 +116,12 @@ mod tests {
                 Ok(INDEX)
             })
         };
-        let (first, second) = (join(), join());
+        let first = join();
+        let second = join();
         drop(first);
         assert_eq!((second.await, *rounds.borrow()), (Ok(INDEX), 1));
-        let (third, fourth) = (join(), join());
+        let third = join();
+        let fourth = join();
         rounds.wait_for(|rounds| *rounds == 2).await.unwrap();
         let responses = tokio::join!(third, fourth, join(), join());
         assert_eq!(responses, (Ok(INDEX), Ok(INDEX), Ok(INDEX), Ok(INDEX)));

@@ -41,14 +41,16 @@ impl Raft {
     /// that node does not lead or does not respond, or another node leads by now.
     pub async fn request_read_index(&self, leader: &Member) -> Result<Index, BarrierError> {
         let request = || {
-            let (raft, leader) = (self.clone(), leader.clone());
+            let raft = self.clone();
+            let leader = leader.clone();
             async move { raft.send_read_index_request(&leader).await }
         };
         self.inner.read_index_requests.join_next_round(&self.inner.context.tasks, request).await
     }
 
     async fn send_read_index_request(&self, leader: &Member) -> BarrierResult {
-        let (context, timeout) = (self.context(), self.context().stall_timeout());
+        let context = self.context();
+        let timeout = self.context().stall_timeout();
         let body = envelope::seal(context.me, leader.node, &[]);
         let call = context.transport.call(&leader.url, Message::new(Rpc::ReadIndex, body), timeout);
         let is_replaced = |status: &Status| {
@@ -67,7 +69,8 @@ impl Raft {
     /// Handles the request of another node for a read index.
     pub(crate) async fn handle_read_index(&self, body: Bytes) -> Result<Bytes, Refusal> {
         messages::decode_read_index_request(body).map_err(malformed_refusal)?;
-        let (status, lease) = (self.status(), self.leader_lease());
+        let status = self.status();
+        let lease = self.leader_lease();
         let result = if status.role != Role::Leader {
             Err(BarrierError::NotLeader)
         } else if status.is_leader_with_quorum(lease) {

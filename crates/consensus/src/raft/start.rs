@@ -42,8 +42,8 @@ impl Raft {
         data_dir: &Path,
         can_campaign: bool,
     ) -> Result<Self, StartError> {
-        let (addresses, followers) =
-            (Arc::new(AddressBook::default()), Arc::new(ProgressTracker::default()));
+        let addresses = Arc::new(AddressBook::default());
+        let followers = Arc::new(ProgressTracker::default());
         let (storage, restored) = open_storage(&context, data_dir, wal.bounds().purged).await?;
         let has = restored.0.last_log_id;
         let machine = StateMachine::new(storage.clone(), restored, context.clone());
@@ -119,7 +119,8 @@ async fn open_storage(
     data_dir: &Path,
     purged: Option<Index>,
 ) -> Result<(Arc<Storage>, (SnapshotMeta, State)), StartError> {
-    let (shared, data_dir) = (context.clone(), data_dir.to_owned());
+    let shared = context.clone();
+    let data_dir = data_dir.to_owned();
     let open = move || {
         let (storage, meta) = files::open(&shared.os, &data_dir, shared.log.table_bytes)?;
         if let Some(purged) = purged

@@ -64,8 +64,10 @@ impl Transcript {
         if level == Level::DEBUG && !(self.is_detailed() && lock(&self.writes).admit(event)) {
             return;
         }
-        let (name, (peer, term)) = (event.name(), event.fields());
-        let (peer, term) = (peer.map(NodeName::as_str), term.map(Term::get));
+        let name = event.name();
+        let (peer, term) = event.fields();
+        let peer = peer.map(NodeName::as_str);
+        let term = term.map(Term::get);
         match (self.language, level) {
             (LogLanguage::Spanish, Level::WARN) => tracing::warn!("{}", event.spanish()),
             (LogLanguage::Spanish, _) => tracing::info!("{}", event.spanish()),
@@ -132,14 +134,16 @@ impl Transcript {
         if is_same_leader && period < HEARTBEAT_LINE_INTERVAL {
             return;
         }
-        let (leader, sent) = (status.leader, BTreeMap::new());
+        let leader = status.leader;
+        let sent = BTreeMap::new();
         let next = HeartbeatCounts { since: now, leader, sent, received };
         let HeartbeatCounts { sent, received: before, .. } = replace(&mut *heartbeats, next);
         let Some(leader) = status.leader().filter(|_| is_same_leader) else { return };
         if !sent.is_empty() {
             self.log(&Event::HeartbeatsSent { peers: &sent, period });
         } else if received > before {
-            let (leader, count) = (&leader.name, received - before);
+            let leader = &leader.name;
+            let count = received - before;
             self.log(&Event::HeartbeatsReceived { leader, count, period });
         }
     }
@@ -170,7 +174,8 @@ impl Outage {
             return None;
         }
         let is_reminder = self.warned_at.replace(now).is_some();
-        let (error, since) = (&self.error, now.saturating_sub(self.since));
+        let error = &self.error;
+        let since = now.saturating_sub(self.since);
         Some(Event::PeerLost { peer, error, since, is_reminder })
     }
 }
@@ -238,9 +243,10 @@ mod tests {
 
     #[test]
     fn an_outage_has_one_warning_and_then_reminders() {
-        let (name, url) = ("node2".parse().unwrap(), "http://node2:5000".parse().unwrap());
-        let (peer, error) =
-            (Peer { node: RaftId::new(2), name: &name, url: &url }, PeerError::Timeout(seconds(1)));
+        let name = "node2".parse().unwrap();
+        let url = "http://node2:5000".parse().unwrap();
+        let peer = Peer { node: RaftId::new(2), name: &name, url: &url };
+        let error = PeerError::Timeout(seconds(1));
         let mut outage = Outage { since: seconds(0), warned_at: None, error };
         let warning = |at| Some((at, outage.warning(peer, seconds(at))?.name()));
         let warnings: Vec<_> = (0..70).filter_map(warning).collect();

@@ -15,9 +15,11 @@ use crate::proto::{
 impl CampaignRequest {
     /// The client's key, and its put. A key that is queued already keeps its position.
     pub fn enqueue_command(&self) -> Result<(Key, Command), ValidationError> {
-        let (sign, id) = (if self.lease < 0 { "-" } else { "" }, self.lease.unsigned_abs());
+        let sign = if self.lease < 0 { "-" } else { "" };
+        let id = self.lease.unsigned_abs();
         let key = Key::new([&self.name, format!("/{sign}{id:x}").as_bytes()].concat())?;
-        let (value, precondition) = (Value::new(&self.value)?, Precondition::None);
+        let value = Value::new(&self.value)?;
+        let precondition = Precondition::None;
         let expiry = to_lease_id(self.lease).map_or(Expiry::Never, Expiry::WithLease);
         Ok((key.clone(), Command::Put { key, value, precondition, expiry }))
     }
@@ -61,8 +63,8 @@ impl LeaderKey {
 
 fn is_queued(key: &[u8], created: i64) -> Compare {
     // No key is created at a negative revision, and 0 would stand for a missing one.
-    let (target, create_revision) =
-        (CompareTarget::Create.into(), if created == 0 { -1 } else { created });
+    let target = CompareTarget::Create.into();
+    let create_revision = if created == 0 { -1 } else { created };
     Compare { target, key: key.to_vec(), create_revision, ..Compare::default() }
 }
 

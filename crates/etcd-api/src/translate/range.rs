@@ -157,8 +157,11 @@ impl RangeRequest {
             self.sort_target() == SortTarget::Key && self.sort_order() != SortOrder::Descend;
         let mut selection = Selection { keys_only: self.keys_only, ..Selection::default() };
         let mut decoded_bytes = 0;
-        let (mut count, mut matched, mut kept_bytes, mut loaded_bytes, mut items) =
-            (0_u64, 0, 0, 0, Vec::new());
+        let mut count = 0_u64;
+        let mut matched = 0;
+        let mut kept_bytes = 0;
+        let mut loaded_bytes = 0;
+        let mut items = Vec::new();
         for found in found {
             let (key, entry) = found?;
             count += 1;
@@ -258,7 +261,8 @@ mod tests {
     use super::*;
 
     fn entry(value: &str, [create, modify, version]: [u64; 3]) -> IndexEntry {
-        let (create_index, modify_index) = (Index::new(create), Index::new(modify));
+        let create_index = Index::new(create);
+        let modify_index = Index::new(modify);
         let metadata = KeyMetadata { create_index, modify_index, version, lease: None };
         IndexEntry::inline(Value::new(value).unwrap(), metadata)
     }
@@ -332,7 +336,8 @@ mod tests {
     fn a_sorted_range_with_a_limit_holds_few_keys_and_stops_at_an_error() {
         let key = |number: u64| Key::new(format!("{number:03}")).unwrap();
         let all: Vec<_> = (0..1000).map(|it| (key(it), entry("", [1, it % 500, 1]))).collect();
-        let (sort_target, sort_order) = (SortTarget::Mod.into(), SortOrder::Descend.into());
+        let sort_target = SortTarget::Mod.into();
+        let sort_order = SortOrder::Descend.into();
         let newest = RangeRequest { sort_target, sort_order, limit: 3, ..Default::default() };
         let select = |request: &RangeRequest| {
             let found = select(request, &all, usize::MAX)?;

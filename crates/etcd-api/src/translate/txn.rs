@@ -99,7 +99,8 @@ impl PutRequest {
         if self.ignore_lease && self.lease != 0 {
             return Err(LEASE_GIVEN.into());
         }
-        let (key, value) = (Key::new(&self.key)?, Value::new(&self.value)?);
+        let key = Key::new(&self.key)?;
+        let value = Value::new(&self.value)?;
         let lease = range::to_lease_id(self.lease);
         Ok(if self.ignore_value || self.ignore_lease {
             let value = (!self.ignore_value).then_some(value);
@@ -446,7 +447,8 @@ mod tests {
     #[test]
     fn a_key_that_is_changed_twice_in_one_branch_is_refused() {
         // In base64, "YQ==" is a, "Yg==" is b, and "Yw==" is c.
-        let (a, b) = ("YQ==", "Yg==");
+        let a = "YQ==";
+        let b = "Yg==";
         let is_free = |operations: &[Json]| {
             let both = request(&json!({"success": operations, "failure": operations}));
             match both.to_txn() {

@@ -39,7 +39,8 @@ impl<R: Read + Seek> Database<R> {
     /// Opens the database in the first `length` bytes of `file`.
     pub(crate) fn open(mut file: R, length: u64) -> Result<Self, Error> {
         let first = read_meta(&mut file, 0, length)?.ok_or(INVALID_HEADER)?;
-        let (page_size, second) = (first.page_size, read_meta(&mut file, first.page_size, length)?);
+        let page_size = first.page_size;
+        let second = read_meta(&mut file, first.page_size, length)?;
         let meta = second.filter(|it| it.transaction > first.transaction).unwrap_or(first);
         let Meta { root, page_count, .. } = meta;
         if page_count > length / page_size {
@@ -125,7 +126,8 @@ fn read_meta(
         == [MAGIC, VERSION].map(u64::from)
         && PAGE_SIZES.contains(&page_size)
         && checksum == meta_checksum(meta).to_le_bytes();
-    let (root, page_count) = (number::<8>(meta, 16)?, number::<8>(meta, 40)?);
+    let root = number::<8>(meta, 16)?;
+    let page_count = number::<8>(meta, 40)?;
     Ok(is_valid.then_some(Meta {
         page_size,
         root,
@@ -143,7 +145,8 @@ fn visit_leaf(page: &[u8], visit: Visitor<'_>) -> Result<(), Error> {
     for element in element_offsets(page)? {
         let field =
             |at| usize::try_from(number::<4>(page, element + at)?).map_err(|_| INVALID_PAGE);
-        let (start, key_len) = (element.saturating_add(field(4)?), field(8)?);
+        let start = element.saturating_add(field(4)?);
+        let key_len = field(8)?;
         let previous_end = end;
         end = start.saturating_add(key_len).saturating_add(field(12)?);
         let data = page.get(start..end).filter(|_| start >= previous_end).ok_or(INVALID_PAGE)?;

@@ -114,7 +114,8 @@ impl<W: Write> Writer<W> {
     fn page(&mut self, records: &[Record], leaf_flags: Option<u32>) -> io::Result<Record> {
         let length =
             |bytes: usize| u32::try_from(bytes).map(u32::to_le_bytes).map_err(io::Error::other);
-        let (mut elements, mut data) = (Vec::new(), Vec::new());
+        let mut elements = Vec::new();
+        let mut data = Vec::new();
         for (number, (key, value)) in records.iter().enumerate() {
             let offset = length((records.len() - number) * ELEMENT_BYTES + data.len())?;
             data.extend_from_slice(key);
@@ -128,7 +129,8 @@ impl<W: Write> Writer<W> {
                 elements.extend_from_slice(value);
             }
         }
-        let (id, kind) = (self.next_id, if leaf_flags.is_some() { LEAF_PAGE } else { BRANCH_PAGE });
+        let id = self.next_id;
+        let kind = if leaf_flags.is_some() { LEAF_PAGE } else { BRANCH_PAGE };
         let page = Page { id, kind, count: records.len(), body: [&elements, &data] };
         self.next_id += page.write(&mut self.out, self.page_size)?;
         let first_key = records.first().map(|(key, _)| key.clone()).unwrap_or_default();

@@ -247,7 +247,8 @@ impl DiskFile for MemFile {
 
     fn sync_data(&self) -> io::Result<()> {
         let mut state = self.disk.state();
-        let (call, does_nothing) = (state.calls, state.ignores_syncs);
+        let call = state.calls;
+        let does_nothing = state.ignores_syncs;
         let (_, result) = state.count_call();
         let has_crashed = state.has_crashed();
         let inode = state.inode_mut(self.inode)?;
@@ -265,8 +266,8 @@ impl DiskFile for MemFile {
         // Simpler than a real disk: syncs first, and the new length is durable at once.
         self.sync_data()?;
         let mut state = self.disk.state();
-        let (inode, length) =
-            (state.inode_mut(self.inode)?, usize::try_from(length).unwrap_or(usize::MAX));
+        let inode = state.inode_mut(self.inode)?;
+        let length = usize::try_from(length).unwrap_or(usize::MAX);
         inode.bytes.truncate(length);
         inode.on_disk.iter_mut().for_each(|bytes| bytes.truncate(length));
         Ok(())

@@ -405,7 +405,8 @@ impl<'a> Decoder<'a> {
     }
 
     fn put(&mut self, expiry: Expiry) -> Result<Command, DecodeError> {
-        let (precondition, key) = (self.precondition()?, self.key()?);
+        let precondition = self.precondition()?;
+        let key = self.key()?;
         Ok(Command::Put { key, value: self.value()?, precondition, expiry })
     }
 

@@ -190,7 +190,8 @@ mod tests {
 
     fn rights(read: &[&str], write: &[&str]) -> Rights {
         let prefix = |text: &&str| Prefix::from(text.as_bytes());
-        let (read, write) = (read.iter().map(prefix), write.iter().map(prefix));
+        let read = read.iter().map(prefix);
+        let write = write.iter().map(prefix);
         Rights { read: read.collect(), write: write.collect(), metrics: true, admin: false }
     }
 
@@ -209,8 +210,10 @@ mod tests {
 
     #[test]
     fn a_command_needs_rights_for_all_keys_that_it_writes_or_reveals() {
-        let (one, all) = (key("a/1"), KeyRange::prefix(b"a/".to_vec()));
-        let (lease, value) = (LeaseId::new(7).unwrap(), Value::default());
+        let one = key("a/1");
+        let all = KeyRange::prefix(b"a/".to_vec());
+        let lease = LeaseId::new(7).unwrap();
+        let value = Value::default();
         let exists = Condition {
             keys: all.clone(),
             relation: Relation::Greater,

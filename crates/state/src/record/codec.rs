@@ -42,7 +42,8 @@ impl HistoryItem {
         if input.is_empty() {
             return Some(Self::Unchanged(header, Some(key)));
         }
-        let (parts, before_ttl_ms) = (input.try_get_u8().ok()?, input.try_get_u64_le().ok()?);
+        let parts = input.try_get_u8().ok()?;
+        let before_ttl_ms = input.try_get_u64_le().ok()?;
         let mut entry = || {
             let header = EntryHeader::decode(&mut input)?;
             Some(with_digest(&key, header.with_content(input.split_off(..header.content_len())?)?))
@@ -75,7 +76,8 @@ impl RecordHeader {
     }
 
     fn decode(input: &mut &[u8]) -> Option<Self> {
-        let (index, term) = (get_index(input)?, Term::new(input.try_get_u64_le().ok()?));
+        let index = get_index(input)?;
+        let term = Term::new(input.try_get_u64_le().ok()?);
         Some(Self {
             position: Position { term, index },
             wall_unix_ms: input.try_get_u64_le().ok()?,

@@ -84,7 +84,8 @@ pub fn verify(reader: impl Read, form: Form) -> Result<(Summary, Vec<u8>), Snaps
     let sink: &mut dyn ValueSink = &mut DiscardValues::default();
     let (mut input, mut view, extra) =
         Decoder::open(reader, (form == Form::Backup).then_some(sink))?;
-    let (applied, mut sum) = (view.applied(), 0_u128);
+    let applied = view.applied();
+    let mut sum = 0_u128;
     let mut add = |digest| sum = sum.wrapping_add(digest);
     let keys = input.key_count()?;
     let key_value_bytes =
@@ -157,8 +158,10 @@ impl<'a, R: Read> Decoder<'a, R> {
         if view.format() >= Format::RESTORES {
             view.lost = self.lost(view.next_index())?.into();
         }
-        let (sequence, value_id) = (self.u64("frontier")?, self.u64("frontier")?);
-        let (changes_end, index) = (Index::new(self.u64("revision")?), view.next_index());
+        let sequence = self.u64("frontier")?;
+        let value_id = self.u64("frontier")?;
+        let changes_end = Index::new(self.u64("revision")?);
+        let index = view.next_index();
         if changes_end.max(view.cutoff().index) > index
             || i64::try_from(sequence.max(value_id)).is_err()
         {
@@ -246,7 +249,9 @@ impl<'a, R: Read> Decoder<'a, R> {
         // A limit would block the closures if they run in turn. A waiting key takes less memory
         // than it will take in the map.
         let (sender, groups) = mpsc::channel();
-        let (mut sender, mut read, applied) = (Some(sender), Ok(()), map.applied());
+        let mut sender = Some(sender);
+        let mut read = Ok(());
+        let applied = map.applied();
         join(
             // The map is complete when the sender is dropped.
             &mut || read = sender.take().map_or(Ok(()), |to| self.send_entries(applied, &to)),
@@ -286,7 +291,8 @@ impl<'a, R: Read> Decoder<'a, R> {
         mut visit: impl FnMut(Key, IndexEntry),
     ) -> Result<u64, SnapshotError> {
         // The empty start value is smaller than every key.
-        let (mut last, mut bytes) = (Vec::new(), 0);
+        let mut last = Vec::new();
+        let mut bytes = 0;
         for _ in 0..count {
             let (key, entry) = self.entry()?;
             if applied.is_none_or(|applied| entry.metadata().modify_index > applied.index) {
@@ -343,7 +349,8 @@ impl<'a, R: Read> Decoder<'a, R> {
         let mut last = None;
         for _ in 0..self.u64("leases")? {
             let id = LeaseId::new(self.u64("lease")?).filter(|id| last < Some(*id));
-            let (ttl_ms, granted) = (self.u64("lease")?, Index::new(self.u64("lease")?));
+            let ttl_ms = self.u64("lease")?;
+            let granted = Index::new(self.u64("lease")?);
             let owner = Owner(self.u64("lease")?);
             let [flag] = self.array("lease")?;
             let is_past = applied.is_some_and(|applied| granted <= applied.index);

@@ -84,7 +84,8 @@ impl Traces {
             return Ok((Self::disabled(), None));
         }
         let exporter = Exporter::start(settings, node, metrics.output.clone())?;
-        let (clock, random) = (os.clock.clone(), os.random.clone());
+        let clock = os.clock.clone();
+        let random = os.random.clone();
         let traces = Self::with_tracer(exporter.tracer(), settings.sampler, clock, random);
         Ok((traces, Some(exporter)))
     }

@@ -57,7 +57,8 @@ impl Exporter {
                 None => return Err(error.into()),
             },
         };
-        let (waiting, is_failing) = (AtomicUsize::new(0), AtomicBool::new(false));
+        let waiting = AtomicUsize::new(0);
+        let is_failing = AtomicBool::new(false);
         let queue =
             Arc::new(Queue { waiting, capacity: settings.queue_spans, is_failing, metrics });
         let config = BatchConfigBuilder::default()

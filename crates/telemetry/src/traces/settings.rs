@@ -62,7 +62,8 @@ impl Settings {
     pub fn from_env(lookup: impl Fn(&str) -> Option<String>) -> Self {
         let get = |name: &str| lookup(name).filter(|value| !value.trim().is_empty());
         let mut warnings = Vec::new();
-        let (name, arg) = (get("OTEL_TRACES_SAMPLER"), get("OTEL_TRACES_SAMPLER_ARG"));
+        let name = get("OTEL_TRACES_SAMPLER");
+        let arg = get("OTEL_TRACES_SAMPLER_ARG");
         let sampler = sampler(name.as_deref(), arg.as_deref(), &mut warnings);
         let mut number = |name: &str, (min, default, max): (usize, usize, usize)| {
             let Some(text) = get(name) else { return default };

@@ -82,6 +82,7 @@ impl SpanProcessor for SpanCollector {
 
 /// Traces whose spans are collected.
 pub fn collecting_traces(sampler: Sampler) -> (Traces, SpanCollector) {
-    let (collector, clock) = (SpanCollector::default(), Arc::new(ManualClock::default()));
+    let collector = SpanCollector::default();
+    let clock = Arc::new(ManualClock::default());
     (Traces::with_tracer(collector.tracer(), sampler, clock, Random::from_seed(7)), collector)
 }

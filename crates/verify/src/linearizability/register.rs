@@ -143,7 +143,8 @@ impl<'a> Register<'a> {
                 if let Some(group) = self.unobserved.iter_mut().find(is_equivalent) {
                     group.calls.push(call);
                 } else {
-                    let (id, used) = (self.unobserved.len(), Cell::default());
+                    let id = self.unobserved.len();
+                    let used = Cell::default();
                     self.unobserved.push(UnobservedWrites {
                         id,
                         constraint,

@@ -244,7 +244,9 @@ impl<'a> Search<'a> {
         });
         let mut before: Vec<usize> = steps.take(REPORTED_STEPS_MAX).collect();
         before.reverse();
-        let (state, pending_reader, next) = (self.state, self.pending_reader(), next.to_vec());
+        let state = self.state;
+        let pending_reader = self.pending_reader();
+        let next = next.to_vec();
         self.furthest = FurthestPoint { done, before, state, pending_reader, next };
     }
 
@@ -322,7 +324,8 @@ fn entry_hash(id: usize, use_number: usize) -> u128 {
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         z ^ (z >> 31)
     };
-    let (id, use_number) = (id as u64, use_number as u64);
+    let id = id as u64;
+    let use_number = use_number as u64;
     let name = (id << 20 | use_number).wrapping_add(1);
     let high = mix(name.wrapping_mul(2));
     let low = mix(name.wrapping_mul(2).wrapping_add(1));

@@ -136,7 +136,8 @@ fn compare(
                 ..stored.copied().unwrap_or_default()
             });
             if read.as_ref() != stored {
-                let (read, stored) = (describe_key(read.as_ref()), describe_key(stored));
+                let read = describe_key(read.as_ref());
+                let stored = describe_key(stored);
                 let message = format!("the read shows {read}, but the log says {stored}");
                 out.push(Violation::new(Rule::Replay, [*number], message).with_key(*key));
             }

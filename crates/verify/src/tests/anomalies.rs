@@ -247,7 +247,9 @@ fn an_inconclusive_search_does_not_pass() {
 fn an_acknowledged_write_is_in_the_log_once_where_it_was_acknowledged() {
     let history =
         || sequential(&[(put("a"), acked(0)), (put("b"), acked(2)), (delete(), acked(3))]);
-    let (a, b, d) = (Some(put("a")), Some(put("b")), Some(delete()));
+    let a = Some(put("a"));
+    let b = Some(put("b"));
+    let d = Some(delete());
     let log = |entries: &[Option<Action>]| {
         let entries: Vec<_> = (0..).zip(entries.iter().cloned()).collect();
         with_log(history(), &entries)
@@ -260,7 +262,9 @@ fn an_acknowledged_write_is_in_the_log_once_where_it_was_acknowledged() {
     assert_violates(&log(&[a.clone(), None, b.clone(), d.clone(), d.clone()]), Rule::Duplicate);
     let phantom = Some(put("x"));
     assert_violates(&log(&[a.clone(), None, b.clone(), d.clone(), phantom]), Rule::Phantom);
-    let (key, value, condition) = ("other".into(), "b".into(), Condition::None);
+    let key = "other".into();
+    let value = "b".into();
+    let condition = Condition::None;
     let elsewhere = Some(Action::Change(Change::Put { key, value, condition }));
     assert_violates(&log(&[a.clone(), None, elsewhere, d.clone()]), Rule::Phantom);
     let mut in_another_term = log(&[a, None, b, d]);
@@ -329,7 +333,8 @@ fn the_replay_decides_what_the_operations_leave_open() {
     assert_violates(&history(&[read_absent(3)]), Rule::Replay);
     let scanned = |value: &str, create_index, version| {
         let mut history = history(&[]);
-        let (key, value) = ("k".into(), value.into());
+        let key = "k".into();
+        let value = value.into();
         let item = ScannedKey { key, value, modify_index: 2, create_index, version };
         history.scans.push(Scan { node: "node2".into(), index: 2, items: vec![item] });
         history

@@ -181,7 +181,9 @@ fn contended_key_history(clients: u8, operations: usize, unknown: u64, seed: u64
         let is_unknown = u64::from(draw(100)) < unknown;
         let outcome = if is_unknown { draw(2) } else { 29 };
         let client = draw(u64::from(clients));
-        let (kind, gap, duration) = (draw(12), draw(50), 5 + draw(200));
+        let kind = draw(12);
+        let gap = draw(50);
+        let duration = 5 + draw(200);
         let kind = if kind == 7 { 0 } else { kind };
         steps.push(Step {
             client,

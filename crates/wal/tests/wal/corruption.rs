@@ -76,7 +76,8 @@ fn flipped(disk: &MemDisk, id: u64, at: u64, mask: u8) -> MemDisk {
 fn any_flipped_byte_of_a_closed_log_is_refused_or_harmless() {
     let (disk, wanted) = closed();
     assert_eq!(segments(&disk), 2);
-    let (mut refused, mut harmless) = (0, 0);
+    let mut refused = 0;
+    let mut harmless = 0;
     for id in 1..=2 {
         for at in 0..SEGMENT {
             for mask in [1 << (at % 8), 0xFF] {
@@ -252,10 +253,8 @@ fn a_missing_segment_is_named() {
 fn duplicated_and_swapped_segments_are_named() {
     let disk = long();
     let newest = segments(&disk);
-    let (second, third) = (
-        disk.file_content(&segment_path(2)).unwrap(),
-        disk.file_content(&segment_path(3)).unwrap(),
-    );
+    let second = disk.file_content(&segment_path(2)).unwrap();
+    let third = disk.file_content(&segment_path(3)).unwrap();
     disk.put(&segment_path(newest + 1), &second);
     let named = expect_corruption(reopen(&disk));
     assert!(
@@ -270,7 +269,8 @@ fn duplicated_and_swapped_segments_are_named() {
 
 #[test]
 fn a_segment_of_the_same_node_from_another_history_is_named() {
-    let (disk, other) = (long(), MemDisk::new());
+    let disk = long();
+    let other = MemDisk::new();
     let mut rig = TestLog::open(&other, &Options { salt_seed: 1, ..options(8192) }).unwrap();
     for index in 0..12 {
         rig.handle.append(Index::new(index), vec![Bytes::from(vec![2; 1100])], ignore()).unwrap();

@@ -177,7 +177,8 @@ fn stale_bytes_of_a_recycled_file_are_never_recovered() {
     // A valid batch of another segment does not come back either, even at the end of this segment
     // and at the batch's own offset.
     let report = bitacora_wal::inspect(&disk, Path::new(DIR), None).unwrap();
-    let (active, older) = (&report.segments[report.segments.len() - 1], &report.segments[0]);
+    let active = &report.segments[report.segments.len() - 1];
+    let older = &report.segments[0];
     let mut bytes = disk.file_content(&newest.clone().unwrap()).unwrap();
     let other = disk.file_content(&segment_path(older.id)).unwrap();
     let at = usize::try_from(active.used_bytes).unwrap();
@@ -267,7 +268,8 @@ fn a_request_that_a_full_queue_refuses_is_not_visible_w8() {
             Err(SubmitError::Full(request))
         }
     }
-    let (disk, clock) = (Arc::new(MemDisk::new()), Arc::new(ManualClock::default()));
+    let disk = Arc::new(MemDisk::new());
+    let clock = Arc::new(ManualClock::default());
     let opened =
         bitacora_wal::open(disk, clock, Path::new(DIR), &options(8192), Arc::new(NoopObserver))
             .unwrap();
@@ -342,7 +344,8 @@ fn the_threads_write_what_four_callers_append_and_a_reopen_finds_it() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("log");
     let open = || {
-        let (disk, clock) = (Arc::new(SystemDisk), Arc::new(SystemClock::new()));
+        let disk = Arc::new(SystemDisk);
+        let clock = Arc::new(SystemClock::new());
         let options = options(1 << 20);
         bitacora_wal::open(disk, clock, &dir, &options, Arc::new(NoopObserver)).unwrap()
     };
@@ -380,7 +383,8 @@ fn the_threads_write_what_four_callers_append_and_a_reopen_finds_it() {
 #[test]
 fn work_that_is_queued_when_the_log_is_dropped_is_finished() {
     let home = tempfile::tempdir().unwrap();
-    let (disk, clock) = (Arc::new(SystemDisk), Arc::new(SystemClock::new()));
+    let disk = Arc::new(SystemDisk);
+    let clock = Arc::new(SystemClock::new());
     let opened =
         bitacora_wal::open(disk, clock, home.path(), &options(1 << 20), Arc::new(NoopObserver))
             .unwrap();
@@ -432,7 +436,8 @@ fn open_on_a_small_disk() -> (MemDisk, Arc<SpaceWaitObserver>, bitacora_wal::Ope
     let disk = MemDisk::new();
     disk.set_capacity(12 * 1024);
     let observer = Arc::new(SpaceWaitObserver::default());
-    let (files, clock) = (Arc::new(disk.clone()), Arc::new(SystemClock::new()));
+    let files = Arc::new(disk.clone());
+    let clock = Arc::new(SystemClock::new());
     let opened =
         bitacora_wal::open(files, clock, Path::new(DIR), &options(8192), observer.clone()).unwrap();
     (disk, observer, opened)

@@ -53,7 +53,8 @@ pub struct TestLog {
 
 impl TestLog {
     pub fn open(disk: &MemDisk, options: &Options) -> Result<Self, WalError> {
-        let (disk, clock) = (Arc::new(disk.clone()), Arc::new(ManualClock::default()));
+        let disk = Arc::new(disk.clone());
+        let clock = Arc::new(ManualClock::default());
         let opened =
             bitacora_wal::open(disk, clock, Path::new(DIR), options, Arc::new(NoopObserver))?;
         let queue = Arc::new(ManualQueue::default());
@@ -324,7 +325,8 @@ pub fn check_allowed(state: &State, workload: &Workload, run: &RunResult) -> Res
         return Ok(());
     }
     let known = workload.states.iter().position(|known| known == state);
-    let (from, to) = (run.acknowledged, run.submitted);
+    let from = run.acknowledged;
+    let to = run.submitted;
     Err(format!("states {from}..={to} are allowed, found number {known:?}: {state:?}"))
 }
 

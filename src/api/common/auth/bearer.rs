@@ -57,7 +57,8 @@ pub(crate) async fn resolve_access(
     credentials: Result<Option<TokenText>, ApiError>,
 ) -> Result<Access, ApiError> {
     let Some(text) = credentials? else { return Ok(Access::Anonymous) };
-    let (id, deadline) = (TokenId::new(text.id()), catch_up_deadline(permission));
+    let id = TokenId::new(text.id());
+    let deadline = catch_up_deadline(permission);
     if id == TokenId::ADMIN {
         return find_admin_key(&app.auth, &text).map(Access::Admin).ok_or_else(invalid_token_error);
     }

@@ -149,7 +149,8 @@ impl WriteResult {
         if let Some(problem) = &self.error {
             return ApiError::from_problem_json(problem.as_bytes()).map(Err);
         }
-        let (term, index) = (Term::new(self.term), Index::new(self.index));
+        let term = Term::new(self.term);
+        let index = Index::new(self.index);
         let ack = |Ack { name, is_leader, latency_ns }: &Ack| {
             let latency = latency_ns.map(Duration::from_nanos);
             Some(VoterAck { name: name.parse().ok()?, is_leader: *is_leader, latency })

@@ -116,7 +116,8 @@ async fn exchange(
     WriteOptions { budget, trace, deadline, .. }: &WriteOptions,
 ) -> Result<WriteResult, SendError> {
     let encoded = messages::encode(&[Write { traceparent: forward::traceparent(*trace), ..write }]);
-    let (timeout_ms, started) = (shared_timeout_ms(*deadline), Instant::now());
+    let timeout_ms = shared_timeout_ms(*deadline);
+    let started = Instant::now();
     let is_batched = is_batched && encoded.len() <= BATCHED_MAX_BYTES;
     let (result, response) = oneshot::channel();
     let pending = PendingWrite { encoded, budget: budget.clone(), deadline: *deadline, result };
@@ -141,7 +142,8 @@ fn shared_timeout_ms(deadline: Instant) -> u64 {
 
 /// A batch has a task of its own: the request that begins it may be throttled or cancelled.
 fn enqueue(app: &App, leader: Arc<Member>, timeout_ms: u64, write: PendingWrite) {
-    let (tenant, class) = (write.budget.tenant().clone(), write.budget.class());
+    let tenant = write.budget.tenant().clone();
+    let class = write.budget.class();
     let key = QueueKey { leader: leader.node, tenant, class, timeout_ms };
     if !app.caches.outbox.push(key.clone(), write) {
         return;
@@ -167,7 +169,8 @@ async fn send_all(app: &App, leader: &Member, timeout_ms: u64, mut writes: Vec<P
 /// Sends one request, and gives each write its result. Ends early if nobody waits any more.
 async fn send_batch(app: &App, leader: &Member, timeout_ms: u64, mut writes: Vec<PendingWrite>) {
     let Some(last) = writes.iter().max_by_key(|write| write.deadline) else { return };
-    let (budget, deadline) = (last.budget.clone(), last.deadline);
+    let budget = last.budget.clone();
+    let deadline = last.deadline;
     let parts: Vec<_> = writes.iter_mut().map(|it| std::mem::take(&mut it.encoded)).collect();
     let request = HttpRequest {
         method: Method::POST,

@@ -96,7 +96,9 @@ mod tests {
             class: Class::Regular,
             timeout_ms: 100,
         };
-        let (outbox, one, other) = (Outbox::default(), key(Tenant::Node), key(Tenant::Anonymous));
+        let outbox = Outbox::default();
+        let one = key(Tenant::Node);
+        let other = key(Tenant::Anonymous);
         let begins =
             [(&one, 1), (&other, 2), (&one, 3)].map(|(key, it)| outbox.push(key.clone(), it));
         assert_eq!(begins, [true, true, false]);

@@ -92,7 +92,8 @@ pub(crate) async fn cluster_activity(State(app): State<App>) -> Result<Response,
         return Ok(response::json_response(text.clone()));
     }
     // In a task: if the client disconnects, the next one must not query all members again.
-    let (tasks, (sender, receiver)) = (app.tasks.clone(), oneshot::channel());
+    let tasks = app.tasks.clone();
+    let (sender, receiver) = oneshot::channel();
     tasks.spawn("activity", OnError::Log, async move {
         let members = app.store.status().members;
         let nodes = join_all(members.iter().map(|member| member_activity(&app, member))).await;

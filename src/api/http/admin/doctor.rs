@@ -55,10 +55,13 @@ pub(crate) async fn node_report(State(app): State<App>) -> axum::Json<Report> {
 }
 
 pub(super) fn local_report(app: &App) -> Report {
-    let (status, vitals) = (app.store.status(), &app.metrics.vitals);
+    let status = app.store.status();
+    let vitals = &app.metrics.vitals;
     let since = app.store.monotonic_now().saturating_sub(REPORT_WINDOW);
-    let (syncs, lateness) = (vitals.syncs.stats_since(since), vitals.loop_lag.stats_since(since));
-    let (space, timing) = (vitals.disk_space(), app.store.timing());
+    let syncs = vitals.syncs.stats_since(since);
+    let lateness = vitals.loop_lag.stats_since(since);
+    let space = vitals.disk_space();
+    let timing = app.store.timing();
     let backups = app.store.backup_status();
     Report {
         node: app.node_info.name.to_string(),
@@ -121,7 +124,8 @@ pub(super) fn local_report(app: &App) -> Report {
 fn security(app: &App) -> Security {
     let tls = app.auth.keyring().map(Keyring::current_tls);
     let keys = tls.as_ref().map_or(&[][..], |tls| tls.secret().keys());
-    let (expiring, now_ms) = (app.store.expiring_tokens(), app.store.wall_unix_ms());
+    let expiring = app.store.expiring_tokens();
+    let now_ms = app.store.wall_unix_ms();
     let describe = |token: &Arc<Token>| ExpiringToken {
         name: token.name.to_string(),
         remaining_ms: token.expiry.unix_ms.saturating_sub(now_ms),
@@ -166,7 +170,8 @@ pub(crate) async fn doctor(
 /// Queries all members. An unresponsive one takes at most three quarters of the time, so that the
 /// response still arrives.
 async fn diagnose_cluster(app: &App, remaining: Duration) -> Diagnosis {
-    let (started, budget) = (Instant::now(), remaining / 4 * 3);
+    let started = Instant::now();
+    let budget = remaining / 4 * 3;
     let timeout = MEMBER_TIMEOUT.min(budget);
     let members = app.store.status().members;
     let mut reports =
@@ -228,11 +233,13 @@ async fn collect_report(app: &App, member: &Arc<Member>, timeout: Duration) -> M
     } else {
         report(app, &member.url, timeout).await
     };
-    let (round_trip, ours) = (sent_at.elapsed(), app.store.wall_unix_ms());
+    let round_trip = sent_at.elapsed();
+    let ours = app.store.wall_unix_ms();
     let half = u64::try_from(round_trip.as_millis() / 2).unwrap_or_default();
     let theirs = report.as_ref().ok().and_then(|received| received.clock_unix_ms);
     let ahead = |theirs: u64| theirs.saturating_add(half).checked_signed_diff(ours);
-    let (member, clock_ahead_ms) = (member.clone(), theirs.and_then(ahead));
+    let member = member.clone();
+    let clock_ahead_ms = theirs.and_then(ahead);
     let is_foreign = |error: &String| {
         [bitacora_peer::SECRET_MISMATCH_MESSAGE, bitacora_peer::NO_SECRET_MESSAGE]
             .iter()
@@ -291,7 +298,8 @@ pub(crate) fn parse_member_response<T: DeserializeOwned>(
 }
 
 fn diagnosed_member(app: &App, member_report: &MemberReport, cluster: &str) -> DiagnosedMember {
-    let (member, seen) = (&member_report.member, member_report.leader_view.as_ref());
+    let member = &member_report.member;
+    let seen = member_report.leader_view.as_ref();
     let is_present = member_report.verified_report(cluster).is_some();
     // If another node, or a node that lost its disk, responds at this address, the leader's data is
     // not about that node.

@@ -69,7 +69,8 @@ impl FaultInjector {
     /// The active faults, in words.
     pub(crate) fn describe_active(&self) -> Vec<String> {
         let describe = |active: &ActiveFault| {
-            let (kind, remaining) = (active.effect.kind().as_str(), active.remaining.as_millis());
+            let kind = active.effect.kind().as_str();
+            let remaining = active.remaining.as_millis();
             format!("{kind}, {remaining} ms left")
         };
         self.faults.active().iter().map(describe).collect()
@@ -127,8 +128,10 @@ pub(crate) async fn list(mut context: Context) -> Result<Served<Json<FaultList>>
     if let Some(response) = forward_to_member(&mut context, Bytes::new()).await? {
         return Ok(Served::Forwarded(response));
     }
-    let (app, injector) = (&context.app, injector(&context.app)?);
-    let (name, active) = (app.node_info.name.to_string(), injector.active_faults());
+    let app = &context.app;
+    let injector = injector(&context.app)?;
+    let name = app.node_info.name.to_string();
+    let active = injector.active_faults();
     Ok(Served::Local(Json(FaultList { node: name, injected: None, healed: None, active })))
 }
 
@@ -137,7 +140,8 @@ pub(crate) async fn heal(mut context: Context) -> Result<Served<Json<FaultList>>
     if let Some(response) = forward_to_member(&mut context, Bytes::new()).await? {
         return Ok(Served::Forwarded(response));
     }
-    let (app, injector) = (&context.app, injector(&context.app)?);
+    let app = &context.app;
+    let injector = injector(&context.app)?;
     let healed: Vec<_> = injector.faults.clear().iter().map(to_fault_json).collect();
     tracing::warn!(event = "faults_ended", healed = %to_json(&healed), "injected faults have ended");
     let name = app.node_info.name.to_string();
@@ -156,7 +160,8 @@ pub(crate) async fn inject(
     if let Some(response) = forward_to_member(&mut context, body.clone()).await? {
         return Ok(Served::Forwarded(response));
     }
-    let (app, injector) = (&context.app, injector(&context.app)?);
+    let app = &context.app;
+    let injector = injector(&context.app)?;
     let body = parse_json_object(&body, r#"{"kind":"disconnect","for":"10s"}"#)?;
     let mut peers = app.store.status().members.to_vec();
     peers.retain(|member| member.name != app.node_info.name);
@@ -166,7 +171,8 @@ pub(crate) async fn inject(
     tracing::warn!(event = "fault_begins", fault = %to_json(&injected), "injecting a fault");
     injector.metrics.start.set_unix_ms(injector.clock.wall_unix_ms());
     start_fault(app, injector, effect, fault_duration);
-    let (name, active) = (app.node_info.name.to_string(), injector.active_faults());
+    let name = app.node_info.name.to_string();
+    let active = injector.active_faults();
     Ok(Served::Local(Json(FaultList {
         node: name,
         injected: Some(injected),
@@ -177,7 +183,9 @@ pub(crate) async fn inject(
 
 /// Starts a fault. A task pauses or crashes the process if the fault is one of these.
 fn start_fault(app: &App, injector: &FaultInjector, effect: Effect, fault_duration: Duration) {
-    let (faults, kind, stop) = (injector.faults.clone(), effect.kind(), app.tasks.stop_token());
+    let faults = injector.faults.clone();
+    let kind = effect.kind();
+    let stop = app.tasks.stop_token();
     let until_pause = if kind == FaultKind::Pause { RESPONSE_GRACE } else { Duration::ZERO };
     let number = faults.inject(effect, fault_duration.saturating_add(until_pause));
     app.tasks.spawn("fault", OnError::Log, async move {

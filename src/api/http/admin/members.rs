@@ -95,7 +95,8 @@ pub(crate) async fn transfer_leadership(
 ) -> Result<Response, ApiError> {
     let TransferRequest { to } = parse_optional_json(&body, r#"{"to":"node2"}"#)?;
     let to: Option<NodeName> = to.map(|name| name.parse()).transpose()?;
-    let (app, request) = (&context.app, context.to_forward(body));
+    let app = &context.app;
+    let request = context.to_forward(body);
     if let Served::Forwarded(response) = forward::forward_unless_leader(app, &request).await? {
         return Ok(response);
     }

@@ -116,7 +116,9 @@ fn generate(
     let id = store.new_lease_id().get();
     let text =
         TokenText::generate(id).map_err(|why| StoreError::Internal { reason: why.to_string() })?;
-    let (id, hash, expiry) = (TokenId::new(id), text.hash(), store.token_expiry(ttl_ms));
+    let id = TokenId::new(id);
+    let hash = text.hash();
+    let expiry = store.token_expiry(ttl_ms);
     Ok((NewToken { id, name: name.into(), hash, rights, expiry }, text))
 }
 

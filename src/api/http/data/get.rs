@@ -154,13 +154,15 @@ pub(crate) async fn get(
 }
 
 async fn value(key: RequestedKeys<Key>, mut context: Context) -> Result<Response, ApiError> {
-    let (key, options) = (key.authorize_read(&context.access)?, ReadOptions::take(&mut context)?);
+    let key = key.authorize_read(&context.access)?;
+    let options = ReadOptions::take(&mut context)?;
     if let Some(max_wait) = context.params.duration("wait")?.filter(|it| !it.is_zero()) {
         // Boxed: keeps the future of other reads small.
         let waited = Box::pin(long_poll(&context, &key, max_wait)).await?;
         context.deadline += waited;
     }
-    let (started, Context { app, head, .. }) = (Instant::now(), &context);
+    let started = Instant::now();
+    let Context { app, head, .. } = &context;
     let options = wait_until_fresh(&context, options).await?;
     let read = match options.at {
         None => app.store.get(&key, options.consistency),
@@ -217,9 +219,11 @@ async fn long_poll(
         ));
     }
     budget.with_class(Class::LongLived).admit()?;
-    let (_gauge, started) = (app.metrics.api.log_tails.increment_scoped(), Instant::now());
+    let _gauge = app.metrics.api.log_tails.increment_scoped();
+    let started = Instant::now();
     let known = params::if_none_match_index(&head.headers);
-    let (store, stop) = (&app.store, app.tasks.stop_token());
+    let store = &app.store;
+    let stop = app.tasks.stop_token();
     let is_new = || {
         let read = store.get(key, Consistency::Linearizable).value;
         let read = read.map(|entry| entry.metadata().modify_index);
@@ -253,13 +257,15 @@ async fn long_poll(
 
 /// `GET /v1/kv`.
 pub(crate) async fn list(mut context: Context) -> Result<Response, ApiError> {
-    let (started, options) = (Instant::now(), ReadOptions::take(&mut context)?);
+    let started = Instant::now();
+    let options = ReadOptions::take(&mut context)?;
     let params = &mut context.params;
     let cursor = params.bytes("cursor").unwrap_or_default();
     let prefix_len = params.len_of("prefix");
     let keys = params.key_range()?.authorize_read(&context.access)?;
     let keys = keys.intersect(parse::decode_cursor(cursor)?, None);
-    let (limit, keys_only) = (params.limit()?, params.flag("keys_only", false)?);
+    let limit = params.limit()?;
+    let keys_only = params.flag("keys_only", false)?;
     let has_folders = params.flag("folders", false)?;
     let Context { app, head, .. } = &context;
     if !keys_only && !has_folders {
@@ -294,10 +300,12 @@ async fn list_response(
     read: Arc<ReadOutput<ListPage>>,
     format: PageFormat,
 ) -> Result<Response, ApiError> {
-    let (ndjson, cluster) = (format.is_ndjson, app.store.identity().cluster);
+    let ndjson = format.is_ndjson;
+    let cluster = app.store.identity().cluster;
     let folders = read.value.folders.iter().map(|(prefix, _)| prefix.len());
     let bytes = read.value.items.content_bytes() + folders.sum::<usize>();
-    let (next, page) = (read.value.next.as_ref().map(fields::page_cursor), read.clone());
+    let next = read.value.next.as_ref().map(fields::page_cursor);
+    let page = read.clone();
     let load = move |store: &Store| page_items(store, &page.value, format.keys_only);
     let encode = move |items: Vec<Item>| {
         if ndjson {
@@ -390,7 +398,9 @@ pub(crate) async fn wait_until_fresh(
 
 /// A stale read becomes linearizable if the state is too old.
 async fn ensure_fresh(context: &Context, options: ReadOptions) -> Result<Consistency, ApiError> {
-    let (app, deadline, mut consistency) = (&context.app, context.deadline, options.consistency);
+    let app = &context.app;
+    let deadline = context.deadline;
+    let mut consistency = options.consistency;
     if let Some(at) = options.at {
         app.store
             .wait_until_applied(at.max(options.min_index.unwrap_or_default()), deadline)

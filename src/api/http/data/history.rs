@@ -37,7 +37,8 @@ pub(crate) async fn history(
     mut context: Context,
 ) -> Result<Response, ApiError> {
     let key = key.authorize_read(&context.access)?;
-    let (options, limit) = (get::ReadOptions::take(&mut context)?, context.params.limit()?);
+    let options = get::ReadOptions::take(&mut context)?;
+    let limit = context.params.limit()?;
     let before = context.params.number("before", 0, u64::MAX)?.map(Index::new);
     get::wait_until_fresh(&context, options).await?;
     let read = move |store: &Store, budget: &Budget| {
@@ -56,7 +57,8 @@ pub(crate) async fn history(
 }
 
 fn entry(change: &KeyChange<KeyEntry>) -> api::KeyChange {
-    let (index, time_ms) = (Some(change.index.get()), Some(change.header.wall_unix_ms));
+    let index = Some(change.index.get());
+    let time_ms = Some(change.header.wall_unix_ms);
     let author = Some(change.header.author.as_str().to_owned());
     api::KeyChange { index, time_ms, author, ..change_json(change, item) }
 }

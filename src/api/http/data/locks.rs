@@ -70,7 +70,8 @@ pub(crate) async fn acquire(
     name: RequestedKeys<Key>,
     WithBody(mut context, body): WithBody,
 ) -> Result<Served<Json<LockClient>>, ApiError> {
-    let ((name, queue), options) = (parse_name(name)?, context.write_options()?);
+    let (name, queue) = parse_name(name)?;
+    let options = context.write_options()?;
     let Context { app, head, access, mut params, deadline, may_forward, .. } = context;
     // The responses reveal the other clients in the queue.
     [Right::Write, Right::Read].iter().try_for_each(|right| access.check_keys(*right, &queue))?;
@@ -177,8 +178,9 @@ async fn enqueue(
     lock_request: LockRequest,
     options: WriteOptions,
 ) -> Result<(), StoreError> {
-    let (store, stop, (sender, receiver)) =
-        (app.store.clone(), app.tasks.stop_token(), oneshot::channel());
+    let store = app.store.clone();
+    let stop = app.tasks.stop_token();
+    let (sender, receiver) = oneshot::channel();
     let task = async move {
         // Cancel-safe: the caller ends at the same time.
         tokio::select! {

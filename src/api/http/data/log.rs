@@ -70,13 +70,15 @@ pub(crate) const LOG_PARAMS: &[Param] = &[
 pub(crate) async fn log(mut context: Context) -> Result<Response, ApiError> {
     let feed = LogFeed::new(&mut context)?;
     let params = &mut context.params;
-    let (limit, is_reverse) = (params.limit()?, params.flag("reverse", false)?);
-    let (follow, max_staleness) =
-        (params.flag("follow", false)?, framing::take_max_staleness(params)?);
+    let limit = params.limit()?;
+    let is_reverse = params.flag("reverse", false)?;
+    let follow = params.flag("follow", false)?;
+    let max_staleness = framing::take_max_staleness(params)?;
     if follow && (is_reverse || params.len_of("until") > 0) {
         return Err(params::bad_parameter("follow", "works neither with reverse nor with until"));
     }
-    let (staleness, applied) = (feed.app.store.staleness(), feed.app.store.next_index().previous());
+    let staleness = feed.app.store.staleness();
+    let applied = feed.app.store.next_index().previous();
     let (start, end) = take_bounds(&mut context, is_reverse).await?;
     let Context { app, access, budget, .. } = context;
     let (limit, end) = if follow { (FOLLOW_PAGE_LEN, NO_END) } else { (limit, end) };
@@ -103,12 +105,14 @@ async fn take_bounds(
     context: &mut Context,
     is_reverse: bool,
 ) -> Result<(Option<Index>, Index), ApiError> {
-    let (since, until) = (Moment::take_past(context, "since")?, Moment::take(context, "until")?);
+    let since = Moment::take_past(context, "since")?;
+    let until = Moment::take(context, "until")?;
     let take = if is_reverse { Moment::take } else { Moment::take_past };
     let from = take(context, "from")?;
     let resumed = framing::resume_index(&context.head.headers)?.filter(|_| !is_reverse);
     let from = resumed.map(Moment::Index).or(from);
-    let (mut start, mut end) = (None, NO_END);
+    let mut start = None;
+    let mut end = NO_END;
     for bound in since.into_iter().chain(from.filter(|_| !is_reverse)) {
         start = start.max(Some(bound.first_index(context).await?));
     }

@@ -50,7 +50,8 @@ impl Moment {
         let now = context.app.store.wall_unix_ms();
         match Self::take(context, name)? {
             Some(Self::Time(first, _)) if first > now.saturating_add(CLOCK_SKEW_MAX_MS) => {
-                let (first, now) = (rfc3339(first), rfc3339(now));
+                let first = rfc3339(first);
+                let now = rfc3339(now);
                 Err(params::bad_parameter(
                     name,
                     format!("{first} is in the future: it is {now} now"),

@@ -40,8 +40,10 @@ pub(crate) async fn put(
     key: RequestedKeys<Key>,
     mut write: WriteRequest,
 ) -> Result<Written, ApiError> {
-    let (headers, expiry) = (&write.context.head.headers, write.context.params.lease_or_ttl()?);
-    let (key, precondition) = (key.unchecked_for_command(), params::precondition(headers)?);
+    let headers = &write.context.head.headers;
+    let expiry = write.context.params.lease_or_ttl()?;
+    let key = key.unchecked_for_command();
+    let precondition = params::precondition(headers)?;
     if write.body.is_empty() && !has_body(headers) {
         let detail = "the request has no body, so it has no value; to set an empty value, send \
                       Content-Length: 0, as curl --data '' does";

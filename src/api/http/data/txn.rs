@@ -204,8 +204,8 @@ fn parse_nested(json: &[u8], depth: u32, elements_left: &mut usize) -> Result<Tx
         serde_json::from_slice(json).map_err(|error| not_a_txn(&error))?;
     let conditions = parse_each("if", &conditions, parse_condition)?;
     let mut parse_op = |document| parse_op(document, depth, elements_left);
-    let (then, otherwise) =
-        (parse_each("then", &then, &mut parse_op)?, parse_each("else", &otherwise, parse_op)?);
+    let then = parse_each("then", &then, &mut parse_op)?;
+    let otherwise = parse_each("else", &otherwise, parse_op)?;
     Ok(Txn { conditions, then, otherwise, ..Txn::default() })
 }
 

@@ -125,7 +125,8 @@ impl Feed for WatchFeed {
     async fn respond(&mut self, _: &mut Subscriber) -> Result<Option<Bytes>, StoreError> {
         let Some((keys, after)) = self.state.clone() else { return Ok(None) };
         let at = after.previous().unwrap_or_default();
-        let (range, deadline) = (keys.clone(), Instant::now() + STREAM_READ_TIMEOUT);
+        let range = keys.clone();
+        let deadline = Instant::now() + STREAM_READ_TIMEOUT;
         let query =
             ListQuery { keys: range, limit: STATE_LINE_KEYS, folders_after: None, at: Some(at) };
         let list = move |store: &Store| {
@@ -187,7 +188,8 @@ impl Feed for WatchFeed {
             // The first bookmark follows the first read, so that a short connection makes progress.
             return None;
         }
-        let (index, staleness_ms) = (Some(upto.get()), Some(age.map(whole_ms)));
+        let index = Some(upto.get());
+        let staleness_ms = Some(age.map(whole_ms));
         let mark = WatchEvent { index, staleness_ms, ..WatchEvent::default() };
         Some(self.framing.event_frame("bookmark", Some(upto), &mark).into())
     }

@@ -33,7 +33,8 @@ pub(crate) async fn get_status(
     mut context: Context,
 ) -> Result<Served<Json<WriteStatus>>, ApiError> {
     let options = get::ReadOptions::take(&mut context)?;
-    let (app, access) = (&context.app, &context.access);
+    let app = &context.app;
+    let access = &context.access;
     let owner = Owner::from(access.principal().as_ref());
     if options.consistency != Consistency::Stale {
         // Only the leader knows which writes are pending, and which nodes have them.
@@ -103,7 +104,8 @@ fn respond(
         None => ("applied", acks(app, position.index), None),
         Some(error) => ("rejected", None, Some(ApiError::from(error).into_inline())),
     };
-    let (index, term) = (Some(position.index.get()), Some(position.term.get()));
+    let index = Some(position.index.get());
+    let term = Some(position.term.get());
     Served::Local(Json(WriteStatus {
         effect: receipt::effect(&outcome),
         acks,

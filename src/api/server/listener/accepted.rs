@@ -96,7 +96,8 @@ impl ConnectionGuard {
     /// Performs the handshake on another thread. The messages of other nodes, and on a small
     /// machine also the requests of clients, continue on the main thread.
     fn spawn_tls(self, stream: TcpStream) -> io::Result<()> {
-        let (threads, tasks) = (self.server.threads.clone(), self.server.tasks.clone());
+        let threads = self.server.threads.clone();
+        let tasks = self.server.tasks.clone();
         let Some(thread) = threads.for_handshakes() else {
             return Err(io::Error::other("there is no thread for handshakes"));
         };
@@ -220,7 +221,8 @@ impl ConnectionGuard {
     }
 
     async fn serve(&self, socket: Socket, is_http2: bool) -> io::Result<()> {
-        let (server, connection) = (&self.server, &self.connection);
+        let server = &self.server;
+        let connection = &self.connection;
         let serve = async {
             if is_http2 {
                 return Box::pin(server.serve_http2(socket, connection)).await;

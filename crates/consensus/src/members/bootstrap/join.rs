@@ -25,7 +25,8 @@ impl Bootstrapper {
         let names: Vec<_> = urls.iter().map(NodeUrl::as_str).collect();
         self.report_progress(&format!("waiting for a cluster at {}", names.join(", ")));
         loop {
-            let (mut reasons, mut own) = (Vec::new(), Vec::new());
+            let mut reasons = Vec::new();
+            let mut own = Vec::new();
             for (url, response) in urls.iter().zip(self.probe_all(urls).await) {
                 match response {
                     Ok(response) if self.is_me(&response) => own.push(url.clone()),
@@ -76,7 +77,8 @@ impl Bootstrapper {
         };
         let mut others = self.probe_peer_urls(urls).await;
         loop {
-            let (mut reasons, mut any_responded) = (Vec::new(), false);
+            let mut reasons = Vec::new();
+            let mut any_responded = false;
             for url in &others {
                 let response = self.send_to_leader(url, &request).await;
                 let admitted = match &response {
@@ -131,7 +133,8 @@ impl Bootstrapper {
         urls: &[NodeUrl],
         responses: &[Result<ControlResponse, PeerError>],
     ) -> Vec<NodeUrl> {
-        let (mut there, mut silent) = (Vec::new(), Vec::new());
+        let mut there = Vec::new();
+        let mut silent = Vec::new();
         for (url, response) in urls.iter().zip(responses) {
             match response {
                 Ok(response) if self.is_me(response) => {}

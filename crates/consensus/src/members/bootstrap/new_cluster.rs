@@ -137,7 +137,8 @@ impl Bootstrapper {
         instance: InstanceId,
     ) -> Arc<Self> {
         let mode = BootstrapMode::from(&config.bootstrap);
-        let (name, url) = (config.name.clone(), config.advertise.clone());
+        let name = config.name.clone();
+        let url = config.advertise.clone();
         let is_bootstrap_node = match &mode {
             // The names are sorted.
             BootstrapMode::Peers(names) => {
@@ -169,7 +170,8 @@ impl Bootstrapper {
     /// Whether this node has long waited for initial members that certainly do not run, and has
     /// found no cluster. Then a rollout must go on to them, and cannot harm anything.
     pub fn waits_for_absent_members(&self) -> bool {
-        let (now, (_, found_at)) = (self.os.clock.monotonic(), *lock(&self.absence));
+        let now = self.os.clock.monotonic();
+        let (_, found_at) = *lock(&self.absence);
         found_at.is_some_and(|at| now.saturating_sub(at) < ABSENCE_PROBE_TIMEOUT)
     }
 
@@ -478,7 +480,8 @@ impl Bootstrapper {
             (!urls.is_empty() && round.misconfigured.is_empty()).then(|| urls.join(", "))
         };
         if self.set_progress(what) {
-            let (absent, misdirected) = (list(&round.silent), list(&round.misdirected));
+            let absent = list(&round.silent);
+            let misdirected = list(&round.misdirected);
             tracing::info!(event = "waiting", absent, misdirected, "{what}");
         }
     }
@@ -698,7 +701,8 @@ mod tests {
             Box::pin(async move {
                 let nobody = || PeerError::Unreachable("nobody".to_owned());
                 let response = node.ok_or_else(nobody)?.handle_control(message.body).await;
-                let (status, code) = (421, "refused".to_owned());
+                let status = 421;
+                let code = "refused".to_owned();
                 response.map_err(|no| PeerError::Refused { status, code, detail: no.detail })
             })
         }
@@ -826,10 +830,8 @@ mod tests {
             ([lead(2), wrong], "its URL_LIDER, http://localhost:5009", "or correct URL_LIDER"),
         ] {
             let network = FakeNetwork::default();
-            let (one, two) = (
-                network.add_empty_node(1, modes[0].clone()),
-                network.add_empty_node(2, modes[1].clone()),
-            );
+            let one = network.add_empty_node(1, modes[0].clone());
+            let two = network.add_empty_node(2, modes[1].clone());
             let ended =
                 async { tokio::join!(one.acquire_identity(None), two.acquire_identity(None)) };
             assert!(tokio::time::timeout(2 * LOOKUP_GRACE, ended).await.is_err());

@@ -32,11 +32,13 @@ impl Cluster {
             cluster_id = %cluster,
             "this node already belongs to a cluster: --join is only for empty data directories"
         );
-        let (this, stop, urls) =
-            (self.clone(), self.inner.raft.context().tasks.stop_token(), urls.to_vec());
+        let this = self.clone();
+        let stop = self.inner.raft.context().tasks.stop_token();
+        let urls = urls.to_vec();
         let check = async move {
             let hello = |url: &NodeUrl| {
-                let (this, url) = (this.clone(), url.clone());
+                let this = this.clone();
+                let url = url.clone();
                 async move {
                     (
                         send_control_request(
@@ -75,7 +77,8 @@ impl Cluster {
     /// Completes a bootstrap: gives every member its identity, then initializes the cluster. Does
     /// neither if the cluster is initialized, or if another node bootstraps it.
     pub(crate) async fn initialize(&self) -> Result<(), StartError> {
-        let (raft, identity) = (&self.inner.raft, &self.inner.identity);
+        let raft = &self.inner.raft;
+        let identity = &self.inner.identity;
         let is_initialized = raft.is_initialized().await.map_err(StartError::Raft)?;
         if is_initialized {
             self.campaign_if_former_leader();
@@ -87,7 +90,8 @@ impl Cluster {
         distribute_identities(identity, &*raft.context().transport, report).await;
         self.wait_for_voters().await;
         let members = identity.members.iter().map(|member| {
-            let (name, url) = (member.name.clone(), member.url.clone());
+            let name = member.name.clone();
+            let url = member.url.clone();
             (member.node.get(), MemberNode::new(name, url))
         });
         raft.initialize(members.collect::<BTreeMap<_, _>>()).await.map_err(StartError::Raft)
@@ -97,7 +101,8 @@ impl Cluster {
     /// there is a leader before the first election timeout. If the other members hear another
     /// leader, they refuse this node, and nothing changes.
     fn campaign_if_former_leader(&self) {
-        let (raft, me) = (&self.inner.raft, self.inner.identity.node);
+        let raft = &self.inner.raft;
+        let me = self.inner.identity.node;
         let status = raft.status();
         let mut voters = status.members.iter().filter(|member| member.is_voter);
         let is_single_voter =
@@ -144,7 +149,8 @@ impl Cluster {
     /// Waits until every member responds to a pre-vote. The first election starts immediately, and
     /// would miss the vote of a member that is still opening its log.
     async fn wait_for_voters(&self) {
-        let (context, identity) = (self.inner.raft.context(), &self.inner.identity);
+        let context = self.inner.raft.context();
+        let identity = &self.inner.identity;
         let request = encode_pre_vote_probe(identity.node);
         let deadline = Instant::now() + VOTERS_READY_TIMEOUT;
         for member in identity.members.iter().filter(|member| member.node != identity.node) {
@@ -188,7 +194,8 @@ pub(super) async fn distribute_identities(
             }
         }
         let Some((member, error)) = failed else { return };
-        let (name, url) = (&member.name, &member.url);
+        let name = &member.name;
+        let url = &member.url;
         report(&format!(
             "the cluster is not initialized: {name} at {url} has no identity yet ({error})"
         ));

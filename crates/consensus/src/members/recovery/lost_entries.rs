@@ -112,11 +112,13 @@ impl Cluster {
     /// Spawns the task that exchanges durability reports with the other members.
     pub(crate) fn spawn_integrity_checker(&self) {
         let context = self.inner.raft.context();
-        let (this, stop) = (self.clone(), context.tasks.stop_token());
+        let this = self.clone();
+        let stop = context.tasks.stop_token();
         let mut disk = self.inner.disk_integrity.subscribe();
         context.metrics.wal.lost_entries.set(0);
         let watch = async move {
-            let (mut pause, mut round_timeout) = (BACKOFF_MIN, ROUND_TIMEOUT_MIN);
+            let mut pause = BACKOFF_MIN;
+            let mut round_timeout = ROUND_TIMEOUT_MIN;
             while !stop.is_requested() {
                 let started = Instant::now();
                 // Cancel-safe: every step of a round is idempotent.
@@ -130,8 +132,8 @@ impl Cluster {
                 } else {
                     pause
                 };
-                (pause, round_timeout) =
-                    ((pause * 2).min(BACKOFF_MAX), (round_timeout * 2).min(ROUND_TIMEOUT_MAX));
+                pause = (pause * 2).min(BACKOFF_MAX);
+                round_timeout = (round_timeout * 2).min(ROUND_TIMEOUT_MAX);
                 if is_intact && !this.has_suspended_members() {
                     round_timeout = ROUND_TIMEOUT_MIN;
                 }
@@ -148,7 +150,8 @@ impl Cluster {
     }
 
     async fn check_disk_integrity(&self, round_timeout: Duration) {
-        let (disk, raft) = (self.inner.disk_integrity.borrow().clone(), &self.inner.raft);
+        let disk = self.inner.disk_integrity.borrow().clone();
+        let raft = &self.inner.raft;
         let status = raft.status();
         // Without a leader that tells it, a member would not learn that its disk is an old copy.
         let has_leader = status.role != Role::Leader && raft.active_leader(&status).is_some();
@@ -170,8 +173,8 @@ impl Cluster {
     /// Tells the other members what this node knows about all disks, and learns what they know.
     /// Waits at most `round_timeout` for the responses.
     async fn exchange_reports(&self, round_timeout: Duration) {
-        let (cluster_id, known) =
-            (self.inner.identity.cluster.to_string(), self.durability_report());
+        let cluster_id = self.inner.identity.cluster.to_string();
+        let known = self.durability_report();
         let request = &ControlRequest::Acknowledged { cluster_id, durability: known };
         let ask = async |url: NodeUrl| {
             send_control_request(&*self.inner.raft.context().transport, &url, request).await
@@ -197,7 +200,8 @@ impl Cluster {
     }
 
     fn has_suspended_members(&self) -> bool {
-        let (raft, status) = (&self.inner.raft, self.inner.raft.status());
+        let raft = &self.inner.raft;
+        let status = self.inner.raft.status();
         lock(&raft.followers().suspended).iter().any(|node| status.member(*node).is_some())
     }
 
@@ -256,7 +260,8 @@ impl Cluster {
 
     /// Records what another member knows, and checks this node's disk against it.
     pub(crate) async fn handle_durability_report(&self, report: &DurabilityReport) {
-        let (raft, me) = (&self.inner.raft, self.inner.identity.node);
+        let raft = &self.inner.raft;
+        let me = self.inner.identity.node;
         if let Some(upto) = self.lost_membership(report).await {
             return self.mark_entries_lost(upto, report);
         }

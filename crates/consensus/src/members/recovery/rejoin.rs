@@ -104,7 +104,8 @@ impl Cluster {
     /// Asks whether the cluster works without this node and has the entries up to `upto`. If so,
     /// ends this run of the node.
     pub(super) async fn rejoin_if_safe(&self, why: &str, upto: Option<Position>) {
-        let (raft, identity) = (&self.inner.raft, &self.inner.identity);
+        let raft = &self.inner.raft;
+        let identity = &self.inner.identity;
         let request = &rejoin_request(identity, upto);
         let others = self.peer_urls();
         let mut responses: FuturesUnordered<_> = others
@@ -130,7 +131,8 @@ impl Cluster {
 
     /// How this node joins again through `members`.
     pub(crate) fn plan_rejoin(&self, why: String, members: &[MemberRecord]) -> RemovalReason {
-        let (status, identity) = (self.inner.raft.status(), &self.inner.identity);
+        let status = self.inner.raft.status();
+        let identity = &self.inner.identity;
         let is_voter = status.member(identity.node).is_some_and(|me| me.is_voter);
         plan_rejoin(identity, why, members, is_voter)
     }
@@ -143,7 +145,8 @@ impl Cluster {
         term: u64,
         index: u64,
     ) -> Result<(), String> {
-        let (raft, me) = (&self.inner.raft, self.inner.identity.node);
+        let raft = &self.inner.raft;
+        let me = self.inner.identity.node;
         if raft.status().role != Role::Leader {
             return Err("this node does not lead".to_owned());
         }

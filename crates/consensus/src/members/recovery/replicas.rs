@@ -76,7 +76,8 @@ fn build() -> String {
 impl Cluster {
     /// Starts to check this node's state. `is_repeat`: the node has quarantined data before.
     pub fn spawn_replica_checker(&self, is_repeat: impl Fn() -> bool + Send + 'static) {
-        let (this, tasks) = (self.clone(), &self.inner.raft.context().tasks);
+        let this = self.clone();
+        let tasks = &self.inner.raft.context().tasks;
         let stop = tasks.stop_token();
         tasks.spawn("replica-check", OnError::StopNode, async move {
             // Cancel-safe: the node stops.
@@ -90,10 +91,12 @@ impl Cluster {
     }
 
     async fn scrub(&self) {
-        let (raft, mut next) = (&self.inner.raft, None);
+        let raft = &self.inner.raft;
+        let mut next = None;
         loop {
             sleep(CHECK_INTERVAL).await;
-            let (view, first) = (raft.view(), next.take());
+            let view = raft.view();
+            let first = next.take();
             let check = move || view.check_values(first.as_ref(), SCRUB_BYTES);
             match raft.context().tasks.spawn_blocking("state-scrub", check).await {
                 Ok(Err(corruption)) => raft.divergence().fence_for_corruption(&corruption),
@@ -120,7 +123,8 @@ impl Cluster {
 
     /// This node's hash after the entry `index`, if others can rely on it.
     pub(crate) async fn replica_hash(&self, index: Index) -> Option<ReplicaHash> {
-        let (raft, mut applied) = (&self.inner.raft, self.inner.raft.watch_applied());
+        let raft = &self.inner.raft;
+        let mut applied = self.inner.raft.watch_applied();
         drop(timeout(APPLY_TIMEOUT, applied.wait_for(|applied| *applied >= Some(index))).await);
         let is_intact = *self.inner.disk_integrity.borrow() == DiskIntegrity::Intact;
         let hash = raft.hash_at(index).filter(|_| is_intact && !raft.divergence().is_fenced())?;
@@ -152,7 +156,8 @@ impl Cluster {
     }
 
     async fn compare(&self) {
-        let (raft, divergence) = (&self.inner.raft, self.inner.raft.divergence());
+        let raft = &self.inner.raft;
+        let divergence = self.inner.raft.divergence();
         let index = self.applied_index();
         let Some(own) = self.replica_hash(index).await else { return };
         let hashes = self.voter_hashes(index).await;
@@ -174,7 +179,8 @@ impl Cluster {
 
     /// Takes the next step of a fenced node. The error says why it does not rejoin.
     async fn heal(&self, is_repeat: bool) -> Result<(), String> {
-        let (raft, status) = (&self.inner.raft, self.inner.raft.status());
+        let raft = &self.inner.raft;
+        let status = self.inner.raft.status();
         if status.role == Role::Leader {
             let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
             let transferred = self.inner.leadership.transfer(None, deadline).await;
@@ -185,7 +191,8 @@ impl Cluster {
         }
         let leader = raft.active_leader(&status).ok_or("there is no leader")?;
         let me = raft.context().me;
-        let (cluster_id, raft_id) = (me.cluster.to_string(), me.node.get());
+        let cluster_id = me.cluster.to_string();
+        let raft_id = me.node.get();
         let request = ControlRequest::ReserveRejoin { cluster_id, raft_id, build: build() };
         match send_control_request(&*raft.context().transport, &leader.url, &request).await {
             Ok(ControlResponse { retry_reason: None, .. }) => self.withdraw_and_rejoin().await,

@@ -47,7 +47,8 @@ impl ElectionBackoff {
     pub(crate) fn record_vote(&self, context: &Context, is_elected: bool, sync: Duration) {
         let mut state = lock(&self.0);
         if is_elected {
-            (state.steps, state.until) = (0, Duration::ZERO);
+            state.steps = 0;
+            state.until = Duration::ZERO;
         }
         // The other disks are probably as slow, unless this one has hung.
         let delay = sync.min(context.stall_timeout() * (1 << state.steps)) * 2

@@ -45,8 +45,10 @@ impl HeartbeatStats {
         interval: Duration,
     ) -> (Option<Duration>, u64) {
         let mut received = self.lock();
-        let (before, missed) = (received.heartbeat, received.take_newly_missed(now, interval));
-        let (now, count) = (Some(now), received.count.saturating_add(1));
+        let before = received.heartbeat;
+        let missed = received.take_newly_missed(now, interval);
+        let now = Some(now);
+        let count = received.count.saturating_add(1);
         *received = ReceivedHeartbeats {
             last_contact: now,
             heartbeat: now,
@@ -127,7 +129,8 @@ mod tests {
 
     #[test]
     fn a_slow_sync_does_not_make_the_last_contact_older() {
-        let (stats, second) = (HeartbeatStats::default(), Duration::from_secs(1));
+        let stats = HeartbeatStats::default();
+        let second = Duration::from_secs(1);
         stats.record_heartbeat(second * 3, second);
         stats.record_contact(second);
         assert_eq!(stats.last_contact(), Some(second * 3));
@@ -176,7 +179,8 @@ mod tests {
 
     #[test]
     fn a_leaders_heartbeat_is_late_after_two_intervals_of_one_term() {
-        let (beat, term) = (SentHeartbeats::new(INTERVAL), Term::new(3));
+        let beat = SentHeartbeats::new(INTERVAL);
+        let term = Term::new(3);
         assert!(!beat.record_and_check_late(term, ms(0)));
         assert!(!beat.record_and_check_late(term, ms(1)), "the same heartbeat to another follower");
         assert!(!beat.record_and_check_late(term, ms(101)));

@@ -88,7 +88,8 @@ impl AddressBook {
         let known = self.known();
         let changed = |(id, address): (&u64, &MemberAddress)| {
             let before = known.recorded.get(id)?;
-            let (url, client_url) = (address.url.clone(), address.client_url.clone());
+            let url = address.url.clone();
+            let client_url = address.client_url.clone();
             let after = MemberNode { url, client_url, ..before.clone() };
             (after != *before).then_some((*id, after))
         };
@@ -116,7 +117,8 @@ mod tests {
 
     #[test]
     fn a_seen_address_counts_until_a_newer_membership_changes_it() {
-        let (addresses, two) = (AddressBook::default(), RaftId::new(2));
+        let addresses = AddressBook::default();
+        let two = RaftId::new(2);
         assert_eq!(addresses.resolve(two), None);
         assert!(addresses.record_observed(two, &url(7)));
         addresses.update_from_membership(&members([1, 2]));

@@ -32,7 +32,8 @@ pub(crate) struct QuorumSet {
 
 impl QuorumSet {
     fn new(membership: &Arc<StoredMembership>, addresses: &AddressBook) -> Self {
-        let (members, quorum) = (members(membership, addresses), quorum(membership));
+        let members = members(membership, addresses);
+        let quorum = quorum(membership);
         Self { membership: membership.clone(), members, quorum }
     }
 

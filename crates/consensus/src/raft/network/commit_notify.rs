@@ -91,7 +91,8 @@ mod tests {
         let started = Instant::now();
         let lines = coalesce_commit_notifications(messages).map(|sent| {
             let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
-            let (prev, committed) = (index(sent.prev_log_id), index(sent.leader_commit));
+            let prev = index(sent.prev_log_id);
+            let committed = index(sent.leader_commit);
             let after = started.elapsed().as_millis();
             format!("{prev}+{} {committed} after {after}", sent.entries.len())
         });

@@ -56,7 +56,8 @@ impl Raft {
         check_space: impl Fn(&[Entry], u64) -> Result<(), Refusal>,
     ) -> Result<Bytes, Refusal> {
         let context = &self.inner.context;
-        let (spans, metrics) = (&context.spans, &context.metrics.follower);
+        let spans = &context.spans;
+        let metrics = &context.metrics.follower;
         let received = self.now();
         let span = spans.receive_span(trace);
         let bytes = body.len() as u64;
@@ -103,7 +104,8 @@ impl Raft {
         body: Bytes,
     ) -> Result<Bytes, Refusal> {
         let context = &self.inner.context;
-        let (received, metrics) = (self.now(), &context.metrics.follower);
+        let received = self.now();
+        let metrics = &context.metrics.follower;
         let append = messages::decode_append(body).map_err(malformed_refusal)?;
         let response = self.append(from, append).await?;
         // A heartbeat of a deposed leader does not count.
@@ -191,7 +193,8 @@ impl Raft {
     /// dead, and has heard from it again.
     fn reinstated_vote(&self) -> Option<Vote> {
         let vote = self.metrics().vote;
-        let (last_contact, leader) = (self.last_leader_contact()?, &self.inner.leader);
+        let last_contact = self.last_leader_contact()?;
+        let leader = &self.inner.leader;
         leader
             .expired_lease
             .is_reinstated(&vote, last_contact, self.now(), self.leader_lease())
@@ -207,7 +210,8 @@ impl Raft {
     ) -> Result<Bytes, Refusal> {
         let request = messages::decode_vote_request(body).map_err(malformed_refusal)?;
         check_sender(from, &request.vote, SenderRole::Candidate)?;
-        let (term, is_pre_vote) = (Term::new(request.vote.leader_id.term), rpc == Rpc::PreVote);
+        let term = Term::new(request.vote.leader_id.term);
+        let is_pre_vote = rpc == Rpc::PreVote;
         let response = match (self.reinstated_vote(), is_pre_vote) {
             (Some(vote), _) => Ok(VoteResponse { vote, vote_granted: false, last_log_id: None }),
             (None, true) => self.inner.openraft.pre_vote(request).await,
@@ -215,7 +219,8 @@ impl Raft {
         };
         let response = response.map_err(stopped_refusal)?;
         if let Some(candidate) = self.status().member(from) {
-            let (peer, is_granted) = (candidate.into(), response.vote_granted);
+            let peer = candidate.into();
+            let is_granted = response.vote_granted;
             let event = Event::VoteCast { peer, term, is_pre_vote, is_granted };
             self.inner.context.transcript.log(&event);
         }

@@ -96,7 +96,8 @@ fn encode_entries(entries: &[Entry]) -> Bytes {
 
 /// openraft relies on consecutive entries. A faulty node must not crash this one.
 fn decode_entries(previous: Option<LogId>, mut bytes: Bytes) -> Result<Vec<Entry>> {
-    let (first, mut entries) = (previous.map_or(0, |id| id.index + 1), Vec::new());
+    let first = previous.map_or(0, |id| id.index + 1);
+    let mut entries = Vec::new();
     while !bytes.is_empty() {
         let length = usize::try_from(bytes.try_get_u32_le()?).unwrap_or(usize::MAX);
         let entry = decode_entry(take_bytes(&mut bytes, length)?)?;
@@ -223,7 +224,8 @@ pub(crate) fn encode_chunk(chunk: &SnapshotChunk) -> Bytes {
 pub(crate) fn decode_chunk(bytes: Bytes) -> Result<SnapshotChunk> {
     let proto::ChunkRequest { vote, meta, offset, total_bytes, data, fingerprint } =
         Message::decode(bytes)?;
-    let (vote, meta) = (required_vote(vote)?, decode_snapshot_meta(meta)?);
+    let vote = required_vote(vote)?;
+    let meta = decode_snapshot_meta(meta)?;
     Ok(SnapshotChunk { vote, meta, offset, total: total_bytes, fingerprint, bytes: data })
 }
 

@@ -202,8 +202,8 @@ impl PeerClient {
             (Ok(response), Some(last))
                 if last.log_id.leader_id.term == request.vote.leader_id.term =>
             {
-                let (last, result) =
-                    (Index::new(last.log_id.index), ack_result_from_response(response));
+                let last = Index::new(last.log_id.index);
+                let result = ack_result_from_response(response);
                 transcript.log(&Event::Response { peer, last, result, elapsed });
             }
             (Ok(_), _) => {}
@@ -244,7 +244,8 @@ impl PeerClient {
         let (Some(first), Some(last)) = (request.entries.first(), request.entries.last()) else {
             return Span::none();
         };
-        let (first, last) = (Index::new(first.log_id.index), Index::new(last.log_id.index));
+        let first = Index::new(first.log_id.index);
+        let last = Index::new(last.log_id.index);
         self.shared.context.spans.send_span(first, last, &self.name, now)
     }
 
@@ -329,8 +330,8 @@ impl PeerClient {
         let history = &self.shared.followers.votes;
         history.record_request(record.clone());
         let response = self.call(rpc, &messages::encode_vote_request(request), timeout).await;
-        let (&VoteRecord { term, is_pre_vote, .. }, transcript) =
-            (&record, &self.shared.context.transcript);
+        let &VoteRecord { term, is_pre_vote, .. } = &record;
+        let transcript = &self.shared.context.transcript;
         let peer = Peer { node: self.target, name: &self.name, url: &self.url() };
         let response =
             decode_response(response, messages::decode_vote_response).map_err(|error| {
@@ -423,7 +424,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             ClientKind::Log => {
                 let sent = self.now();
                 let last = request.entries.last().map(|entry| entry.log_id.index);
-                let (count, committed) = (request.entries.len() as u64, request.leader_commit);
+                let count = request.entries.len() as u64;
+                let committed = request.leader_commit;
                 let response = self.append(request).await?;
                 if let (Some(last), Some(committed)) = (last, committed) {
                     let elapsed = self.now().saturating_sub(sent);
@@ -487,7 +489,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let started = self.now();
-        let (shared, file) = (self.shared.clone(), snapshot.snapshot.files.clone());
+        let shared = self.shared.clone();
+        let file = snapshot.snapshot.files.clone();
         let upto = snapshot.meta.last_log_id.map(position);
         let transfer =
             SnapshotProgress::new(upto.map_or(0, |upto| upto.index.get()), file.stream_bytes());

@@ -33,8 +33,8 @@ impl PeerClient {
         body: Bytes,
         has_data: bool,
     ) -> Result<Bytes, PeerError> {
-        let (links, stall_timeout) =
-            (&self.shared.followers.links, self.shared.context.stall_timeout());
+        let links = &self.shared.followers.links;
+        let stall_timeout = self.shared.context.stall_timeout();
         let transfer = Transfer { started_at: self.now(), bytes: body.len() as u64, stall_timeout };
         let mut call = self.call_traced(span, rpc, &body, TRANSFER_TIMEOUT);
         drop(body);
@@ -62,9 +62,11 @@ impl PeerClient {
     /// Sends a heartbeat. If it is missed, its late response still counts as a report: on a thin
     /// link, it waits behind the transfer that it reports on.
     pub(super) async fn send_heartbeat(&self, body: &[u8]) -> Result<Bytes, PeerError> {
-        let (context, followers) = (self.shared.context.clone(), self.shared.followers.clone());
-        let (target, sent_at, limit) =
-            (self.target, self.now(), context.timing.election_timeout_min);
+        let context = self.shared.context.clone();
+        let followers = self.shared.followers.clone();
+        let target = self.target;
+        let sent_at = self.now();
+        let limit = context.timing.election_timeout_min;
         let call = self.call(Rpc::Heartbeat, body, limit * LATE_HEARTBEATS_MAX);
         let mut call = Box::pin(async move {
             let response = call.await?;

@@ -49,13 +49,16 @@ pub fn verify_newest_snapshot(
         .verify_checkpoint(&|_| Ok(()))
         .map_err(|error| files::checkpoint_error(&storage, &error))?;
     let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let (mut tables, mut table_bytes, mut damaged) = (0, 0, Vec::new());
+    let mut tables = 0;
+    let mut table_bytes = 0;
+    let mut damaged = Vec::new();
     for (path, bytes, is_intact) in snapshot.verify_tables() {
-        (tables, table_bytes) = (tables + 1, table_bytes + bytes);
+        tables = tables + 1;
+        table_bytes = table_bytes + bytes;
         damaged.extend((!is_intact).then(|| name(path)));
         progress(bytes);
     }
-    let ((path, bytes), last) =
-        (snapshot.checkpoint_file(), Index::new(meta.last_log_id.map_or(0, |id| id.index)));
+    let (path, bytes) = snapshot.checkpoint_file();
+    let last = Index::new(meta.last_log_id.map_or(0, |id| id.index));
     Ok(Some(SnapshotReport { file: name(path), bytes, keys, last, tables, table_bytes, damaged }))
 }

@@ -47,7 +47,8 @@ impl Raft {
     ) -> Result<Bytes, Refusal> {
         let chunk = messages::decode_chunk(body).map_err(malformed_refusal)?;
         check_sender(from, &chunk.vote, SenderRole::Leader)?;
-        let (vote, total) = (chunk.vote, chunk.total);
+        let vote = chunk.vote;
+        let total = chunk.total;
         let known = self.metrics().vote;
         if vote < known {
             // The sender was deposed. It learns that from this response and stops.
@@ -113,7 +114,8 @@ impl Raft {
         installation: &Arc<Installation>,
     ) -> Result<(), Refusal> {
         let stop = self.inner.context.tasks.stop_token();
-        let (shared, meta) = (installation.clone(), installation.id.meta.clone());
+        let shared = installation.clone();
+        let meta = installation.id.meta.clone();
         let context = self.inner.context.clone();
         let decode = move || {
             process::run_at_low_priority(|| {
@@ -179,7 +181,8 @@ impl Raft {
         // A message that names an entry of another term at this index makes openraft truncate its
         // log.
         let prev_log_id = Some(LogId { index, ..covered });
-        let (entries, leader_commit) = (Vec::new(), None);
+        let entries = Vec::new();
+        let leader_commit = None;
         let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
         let _response =
             self.inner.openraft.append_entries(request).await.map_err(stopped_refusal)?;

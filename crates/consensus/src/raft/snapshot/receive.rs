@@ -182,8 +182,10 @@ impl Installation {
         vote: Vote,
         progress: Arc<watch::Sender<Option<SnapshotProgress>>>,
     ) -> Self {
-        let (decoded, is_superseded) = (AtomicU64::new(0), AtomicBool::new(false));
-        let (vote, outcome) = (Mutex::new(vote), watch::Sender::new(None));
+        let decoded = AtomicU64::new(0);
+        let is_superseded = AtomicBool::new(false);
+        let vote = Mutex::new(vote);
+        let outcome = watch::Sender::new(None);
         Self { id, vote, decoded, is_superseded, outcome, progress }
     }
 
@@ -269,8 +271,8 @@ mod tests {
     ) -> io::Result<ChunkOutcome> {
         let files = storage(&MemDisk::new()).checkpoint(&State::new().view(), Bytes::new())?;
         let meta = SnapshotMeta { last_log_id: Some(log_id(1, last)), ..SnapshotMeta::default() };
-        let (vote, bytes) =
-            (Vote::new_committed(term, 1), files.read_stream(part.start, part.end - part.start)?);
+        let vote = Vote::new_committed(term, 1);
+        let bytes = files.read_stream(part.start, part.end - part.start)?;
         to.receive_chunk(
             &SnapshotChunk {
                 vote,

@@ -75,13 +75,21 @@ impl PeerClient {
         snapshot: Snapshot,
         sending: &SnapshotTransferGuard<'_>,
     ) -> Result<Vote, PeerError> {
-        let (meta, file) = (snapshot.meta, snapshot.snapshot.files);
-        let (shared, total, fingerprint) = (&self.shared, file.stream_bytes(), file.fingerprint());
+        let meta = snapshot.meta;
+        let file = snapshot.snapshot.files;
+        let shared = &self.shared;
+        let total = file.stream_bytes();
+        let fingerprint = file.fingerprint();
         let clock = &shared.context.os.clock;
         // `length` is that of the last chunk with bytes, which a probe may acknowledge.
-        let (mut offset, mut length, mut is_probe) = (0, 0, true);
-        let (mut has_responded, mut restarts, mut pause) = (false, 0, POLL_INTERVAL);
-        let (mut pacing, mut progressed) = (SnapshotPacing::default(), clock.monotonic());
+        let mut offset = 0;
+        let mut length = 0;
+        let mut is_probe = true;
+        let mut has_responded = false;
+        let mut restarts = 0;
+        let mut pause = POLL_INTERVAL;
+        let mut pacing = SnapshotPacing::default();
+        let mut progressed = clock.monotonic();
         let mut chunks = ChunkReader::start(&shared.context.tasks, file, 0);
         let upto = meta.last_log_id.map(|id| position(id).index);
         loop {
@@ -121,7 +129,8 @@ impl PeerClient {
             };
             has_responded = true;
             if has_advanced {
-                (progressed, pause) = (now, POLL_INTERVAL);
+                progressed = now;
+                pause = POLL_INTERVAL;
             } else if now.saturating_sub(progressed) >= STALL_TIMEOUT || restarts > RESTARTS_MAX {
                 let stalled = || broken_rpc_error("the receiver makes no progress");
                 return Err(response.err().unwrap_or_else(stalled));
@@ -291,7 +300,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_the_unacknowledged_chunk_is_resent() {
         let requests = Arc::new(Mutex::new(Vec::new()));
-        let (recorded, mut turn) = (requests.clone(), 0);
+        let recorded = requests.clone();
+        let mut turn = 0;
         let (sent, _) = send(move |chunk| {
             if chunk.bytes.is_empty() {
                 return Ok(ChunkResponse::Next(chunk.offset));
@@ -392,7 +402,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn attempt_fails_fast_if_unreachable_or_corrupt() {
         let gone = PeerError::Unreachable("connection refused".to_owned());
-        let (code, detail) = ("bad_peer_message".to_owned(), "its checksum".to_owned());
+        let code = "bad_peer_message".to_owned();
+        let detail = "its checksum".to_owned();
         let corrupt = PeerError::Refused { status: 400, code, detail };
         for (error, at) in [(gone, 0), (corrupt, CHUNK_BYTES)] {
             let expected = Err(error.clone());

@@ -66,7 +66,8 @@ fn write_log(
         create_policy: CreatePolicy::CreateIfMissing,
         covered: None,
     };
-    let (disk, clock) = (os.disk.clone(), os.clock.clone());
+    let disk = os.disk.clone();
+    let clock = os.clock.clone();
     let opened = bitacora_wal::open(disk, clock, dir, &options, Arc::new(NoopObserver))?;
     let (handle, threads) = thread::spawn(opened, Limits::default()).map_err(StartError::Io)?;
     // Nothing frees space here, so a full disk is an error.

@@ -249,7 +249,8 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             if !is_write(&entry) && entry.stamp.is_none() {
                 // This node has created it. Replication and applying read it from the log.
                 let Context { name, os, .. } = &*self.context;
-                let (node, wall_unix_ms) = (name.clone(), os.clock.wall_unix_ms());
+                let node = name.clone();
+                let wall_unix_ms = os.clock.wall_unix_ms();
                 let format = (entry.log_id.index == 0).then_some(Format::NEWEST);
                 entry.stamp = Some(Box::new(Stamp { node, wall_unix_ms, format }));
             }
@@ -270,7 +271,8 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             return Ok(());
         };
         let last = position(last);
-        let (followers, context) = (self.followers.clone(), self.context.clone());
+        let followers = self.followers.clone();
+        let context = self.context.clone();
         let appended_at = self.context.os.clock.monotonic();
         let done: bitacora_wal::Callback = Box::new(move |result| {
             if result.is_ok() {
@@ -283,8 +285,8 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             }
             callback.io_completed(result.map_err(to_io));
         });
-        let (first, bytes) =
-            (Index::new(first.index), payloads.iter().map(Bytes::len).sum::<usize>());
+        let first = Index::new(first.index);
+        let bytes = payloads.iter().map(Bytes::len).sum::<usize>();
         self.followers.appended.record_append(first, last.index, appended_at, bytes as u64);
         self.wal.append(first, payloads, done).map_err(to_io)
     }

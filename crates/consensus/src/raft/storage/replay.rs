@@ -72,7 +72,8 @@ pub(crate) fn replay_files(
         && !entries.is_empty()
     {
         for entry in entries {
-            let (log_id, content) = (entry.log_id, entry.content().map_err(invalid)?);
+            let log_id = entry.log_id;
+            let content = entry.content().map_err(invalid)?;
             meta.last_log_id = Some(log_id);
             if let EntryPayload::Membership(membership) = entry.payload {
                 meta.last_membership = StoredMembership::new(Some(log_id), membership);

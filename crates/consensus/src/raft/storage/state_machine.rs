@@ -207,7 +207,8 @@ impl StateMachine {
         (meta, state): (SnapshotMeta, State),
         context: Arc<Context>,
     ) -> Self {
-        let (log_id, membership) = (meta.last_log_id, meta.last_membership);
+        let log_id = meta.last_log_id;
+        let membership = meta.last_membership;
         let last = AppliedMeta { log_id, membership };
         let since_snapshot =
             SinceSnapshot::snapshot(&state.view(), Some(context.os.clock.monotonic()));
@@ -276,7 +277,8 @@ impl StateMachine {
     pub(crate) fn view_with_snapshot_meta(&self) -> (StateView, SnapshotMeta) {
         let state = AbortOnPanicGuard::new(self.shared.state.read());
         let last = self.last();
-        let (log_id, membership) = (last.log_id, last.membership.clone());
+        let log_id = last.log_id;
+        let membership = last.membership.clone();
         (state.view(), SnapshotMeta { last_log_id: log_id, last_membership: membership })
     }
 
@@ -319,7 +321,8 @@ impl StateMachine {
 
     /// Whether a new snapshot is due: enough was applied since the last one, or the storage needs one.
     pub(crate) fn is_snapshot_due(&self, space: DiskSpace) -> bool {
-        let (context, since) = (&self.shared.context, *self.shared.since_snapshot());
+        let context = &self.shared.context;
+        let since = *self.shared.since_snapshot();
         since.is_due(&context.log, space, context.os.clock.monotonic())
             || self.shared.storage.is_checkpoint_due(self.with_state(StateView::cutoff).index)
     }
@@ -377,7 +380,8 @@ impl StateMachine {
         change: impl FnOnce(&mut State) -> Result<T, ReadError>,
     ) -> Result<T, ReadError> {
         let mut state = AbortOnPanicGuard::new(self.shared.state.write());
-        let (context, before) = (&self.shared.context, state.current().estimated_bytes());
+        let context = &self.shared.context;
+        let before = state.current().estimated_bytes();
         lock(&self.shared.hashes).record(state.current());
         let unflushed = state.current().values().unflushed_bytes();
         let result = change(&mut state)?;
@@ -425,7 +429,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let context = &self.shared.context;
         let started = context.os.clock.monotonic();
-        let (mut first, mut last) = (None, Index::default());
+        let mut first = None;
+        let mut last = Index::default();
         let mut applied = 0_u64;
         let mut burst = 0_u32;
         while let Some((entry, responder)) = entries.try_next().await? {
@@ -467,7 +472,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let started = Instant::now();
         let shared = self.shared.clone();
         let installed = loop {
-            let (snapshot, storage) = (snapshot.clone(), shared.storage.clone());
+            let snapshot = snapshot.clone();
+            let storage = shared.storage.clone();
             let install = shared
                 .context
                 .tasks
@@ -487,7 +493,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         *shared.since_snapshot() = SinceSnapshot::snapshot(&state.view(), Some(now));
         let before = {
             let mut current = AbortOnPanicGuard::new(shared.state.write());
-            let (log_id, membership) = (meta.last_log_id, meta.last_membership.clone());
+            let log_id = meta.last_log_id;
+            let membership = meta.last_membership.clone();
             *self.last() = AppliedMeta { log_id, membership };
             std::mem::replace(&mut *current, state)
         };
@@ -512,7 +519,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 impl SnapshotBuilder {
     async fn build(&self) -> io::Result<SnapshotFiles> {
         let started = Instant::now();
-        let (shared, view) = (self.machine.shared.clone(), self.view.clone());
+        let shared = self.machine.shared.clone();
+        let view = self.view.clone();
         let meta = self.meta.clone();
         let build = move || {
             // Applying may wait for this part, so it has the normal priority.

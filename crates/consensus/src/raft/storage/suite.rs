@@ -49,7 +49,8 @@ fn store_with(
         covered: None,
     };
     let context = Arc::new(Context { tasks, ..context() });
-    let (clock, observer) = (context.os.clock.clone(), Arc::new(NoopObserver));
+    let clock = context.os.clock.clone();
+    let observer = Arc::new(NoopObserver);
     let opened = open(disk.clone(), clock, &dir.join("log"), &options, observer).unwrap();
     let (wal, thread) = spawn(opened, Limits::default()).unwrap();
     let followers = Arc::new(ProgressTracker::default());

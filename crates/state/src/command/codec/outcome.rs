@@ -257,7 +257,8 @@ impl Decoder<'_> {
     }
 
     fn item(&mut self) -> Result<(Key, KeyEntry), DecodeError> {
-        let (key, value) = (self.key()?, self.value()?);
+        let key = self.key()?;
+        let value = self.value()?;
         let create_index = Index::new(self.u64("create index")?);
         let modify_index = Index::new(self.u64("modify index")?);
         let version = self.u64("version")?;

@@ -116,7 +116,8 @@ impl Decoder<'_> {
     }
 
     pub(super) fn read_token_rotation(&mut self) -> Result<TokenChange, DecodeError> {
-        let (old, old_expiry) = (TokenId::new(self.u64("token id")?), self.token_expiry()?);
+        let old = TokenId::new(self.u64("token id")?);
+        let old_expiry = self.token_expiry()?;
         Ok(TokenChange::Rotate { old, old_expiry, new: Box::new(self.read_new_token()?) })
     }
 

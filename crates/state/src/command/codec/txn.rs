@@ -185,7 +185,8 @@ impl Decoder<'_> {
         }
         let count = self.count("number of conditions", CONDITION_MIN_BYTES)?;
         let conditions = (0..count).map(|_| self.condition()).collect::<Result<_, _>>()?;
-        let (then, otherwise) = (self.ops(depth)?, self.ops(depth)?);
+        let then = self.ops(depth)?;
+        let otherwise = self.ops(depth)?;
         Ok(Txn { conditions, then, otherwise, ..Txn::default() })
     }
 

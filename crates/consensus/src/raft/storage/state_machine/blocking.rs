@@ -75,7 +75,8 @@ impl StateMachine {
         if snapshot_meta(&snapshot.files)?.last_log_id <= self.last().log_id {
             return Ok(());
         }
-        let (storage, tasks) = (self.shared.storage.clone(), &self.shared.context.tasks);
+        let storage = self.shared.storage.clone();
+        let tasks = &self.shared.context.tasks;
         let install = tasks
             .spawn_blocking("snapshot-install", move || storage.install(&snapshot.files, None));
         match install.await.map_err(io::Error::other).flatten() {
@@ -92,7 +93,8 @@ impl StateMachine {
 
     /// Starts the task that flushes before applying has to wait.
     pub(crate) fn spawn_flusher(&self) {
-        let (this, tasks) = (self.clone(), &self.shared.context.tasks);
+        let this = self.clone();
+        let tasks = &self.shared.context.tasks;
         let stop = tasks.stop_token();
         tasks.spawn("flush", OnError::StopNode, async move {
             while !stop.is_requested() {
@@ -119,7 +121,9 @@ impl StateMachine {
         if !self.with_state(is_due) {
             return Ok(());
         }
-        let (shared, view, started) = (self.shared.clone(), self.view(), Instant::now());
+        let shared = self.shared.clone();
+        let view = self.view();
+        let started = Instant::now();
         let flush = self.shared.context.tasks.spawn_blocking("flush", move || shared.flush(&view));
         let flushed = flush.await.map_err(io::Error::other).flatten();
         match &flushed {
@@ -173,11 +177,12 @@ impl StateMachine {
     /// Applies an entry to a clone, until all its reads succeed. No other entry changes the state
     /// meanwhile: openraft applies and installs in one task.
     pub(super) async fn apply_blocking(&self, entry: &Entry) -> io::Result<Outcome> {
-        let (tasks, at) = (&self.shared.context.tasks, position(entry.log_id));
+        let tasks = &self.shared.context.tasks;
+        let at = position(entry.log_id);
         loop {
             self.attach_tables();
-            let (mut next, content) =
-                (AbortOnPanicGuard::new(self.shared.state.read()).clone(), decode_content(entry)?);
+            let mut next = AbortOnPanicGuard::new(self.shared.state.read()).clone();
+            let content = decode_content(entry)?;
             let apply = move || {
                 let cost =
                     content.command().map_or(0, |it| next.current().apply_cost(it, COST_MAX));
